@@ -48,6 +48,7 @@ if TYPE_CHECKING:
     from hydra_node.client.quote import PaymentOptions as PaymentOptions
     from hydra_node.client.requests import CampaignRequest as CampaignRequest
     from hydra_node.client.requests import JobRequest as JobRequest
+    from hydra_node.client.storage import Storage as Storage
     from hydra_node.client.submissions import Submission as Submission
     from hydra_node.client.submissions import SubmissionStatus as SubmissionStatus
     from hydra_node.compute.exact.seeding import seeded as seeded
@@ -86,6 +87,7 @@ _MODULES = {
     "PaymentOptions": "client.quote",
     "ReadOptions": "datasets.readers",
     "SgdSpec": "compute.spec",
+    "Storage": "client.storage",
     "Submission": "client.submissions",
     "SubmissionStatus": "client.submissions",
     "Summary": "client.listing",

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from hydra_node.client.diagnosis import Finding
     from hydra_node.client.jobs import Job
     from hydra_node.client.requests import CampaignRequest, JobRequest
+    from hydra_node.client.storage import Storage
     from hydra_node.client.submissions import Submission, SubmissionStatus
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
@@ -132,6 +133,13 @@ class Client:
         return networks.join(self.session, link, rpc, replace=replace)
 
     # The wallet's node
+
+    @property
+    def storage(self) -> Storage:
+        """What the wallet's node keeps on disk."""
+        from hydra_node.client.storage import Storage
+
+        return Storage(Node(self.session).block_store())
 
     def start_node(self, *, locked: bool = False, until_idle: bool = False, relay_limit: float = 2.0) -> int:
         """Run the wallet's node in a process that outlives this one, and return the ID of that process.

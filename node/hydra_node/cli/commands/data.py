@@ -19,8 +19,6 @@ from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.node import Node
 from hydra_node.client.submissions import SubmissionStatus
-from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.ipld.cid import Cid
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
@@ -89,13 +87,9 @@ def keep(
 
     Example: hydra-node data keep bafyrei...
     """
-    session = open_client(output, node).session
-    store = Node(session).block_store()
-    root = Cid.parse(content)
-    store.want(root)
-    if publish:
-        store.mark_public(root)
-    command = f"hydra-node node start --wallet {session.wallet_name}"
+    client = open_client(output, node)
+    client.storage.keep(content, publish=publish)
+    command = f"hydra-node node start --wallet {client.session.wallet_name}"
     text = f"queued {content}; it is fetched while your node is running: {command}"
     output.event("wanted", text, cid=content)
 
@@ -105,12 +99,8 @@ def list_(node: StoreOptions, output: Output) -> None:
 
     Example: hydra-node data list
     """
-    store = Node(open_client(output, node).session).block_store()
-    incomplete = set(store.incomplete_pins())
-    pins = {pin: tags.read(store, pin) for pin in store.pins()}
-    rows = [(str(cid), "incomplete" if pin in incomplete else "whole", tag) for pin, (tag, cid) in pins.items()]
-    rows += [(str(cid), "wanted", "") for cid in set(store.wanted()) - pins.keys()]
-    output.table("content", ("cid", "state", "tag"), sorted(rows), "no pinned or queued content")
+    rows = [astuple(each) for each in open_client(output, node).storage.contents()]
+    output.table("content", ("cid", "state", "tag"), rows, "no pinned or queued content")
 
 
 def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None:
@@ -118,12 +108,7 @@ def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None
 
     Example: hydra-node data remove bafybei...
     """
-    store = Node(open_client(output, node).session).block_store()
-    root = Cid.parse(content)
-    # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
-    pins = {pin: tags.read(store, pin) for pin in store.pins()}
-    models = [pin for pin, (tag, target) in pins.items() if tag.startswith("model/") and target == root]
-    size = store.discard(root, *models)
+    size = open_client(output, node).storage.remove(content)
     output.event("removed", f"{size} bytes removed", cid=content, size=size)
 
 

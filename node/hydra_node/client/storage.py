@@ -1,0 +1,59 @@
+"""What a wallet's node keeps on disk."""
+
+from dataclasses import dataclass
+from enum import StrEnum, auto
+
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid
+
+
+class ContentState(StrEnum):
+    """How much of some content the node has."""
+
+    WANTED = auto()
+    INCOMPLETE = auto()
+    WHOLE = auto()
+
+
+@dataclass(frozen=True, order=True)
+class Content:
+    """Content that the node keeps. Its `tag` says why, and is empty if the user asked for it."""
+
+    cid: str
+    state: ContentState
+    tag: str
+
+
+class Storage:
+    """The block store of a wallet's node, whether or not that is running."""
+
+    def __init__(self, store: BlockStore) -> None:
+        self._store = store
+
+    def keep(self, cid: str, *, publish: bool = False) -> None:
+        """Have the node fetch and pin content once it runs. With `publish`, it also copies it to its Kubo daemon."""
+        root = Cid.parse(cid)
+        self._store.want(root)
+        if publish:
+            self._store.mark_public(root)
+
+    def contents(self) -> list[Content]:
+        """List the pinned and the queued content."""
+        incomplete = set(self._store.incomplete_pins())
+        pins = self._pins()
+        found = [Content(str(cid), ContentState.WANTED, "") for cid in set(self._store.wanted()) - pins.keys()]
+        for pin, (tag, cid) in pins.items():
+            state = ContentState.INCOMPLETE if pin in incomplete else ContentState.WHOLE
+            found.append(Content(str(cid), state, tag))
+        return sorted(found)
+
+    def remove(self, cid: str) -> int:
+        """Delete content, stop fetching it, and return the bytes freed. Blocks shared with other content stay."""
+        root = Cid.parse(cid)
+        # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
+        models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith("model/") and target == root]
+        return self._store.discard(root, *models)
+
+    def _pins(self) -> dict[Cid, tuple[str, Cid]]:
+        return {pin: tags.read(self._store, pin) for pin in self._store.pins()}
