@@ -6,7 +6,6 @@ Use a `Client` to buy or sell data and training, or `Swarm` to train from your o
 Each package imports only from those below it:
 
     cli        the `hydra-node` program and the background node
-    dashboard  runs the dashboard's pages on a client's node
     web        the dashboard, and the gateway through which browsers contribute
     client     the Python API, and the node that serves a wallet's jobs in the background
     roles      what a sponsor, a contributor and a trainer do
@@ -55,7 +54,6 @@ if TYPE_CHECKING:
     from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
     from hydra_node.compute.spec import AdamWSpec as AdamWSpec
     from hydra_node.compute.spec import SgdSpec as SgdSpec
-    from hydra_node.dashboard import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
     from hydra_node.roles.sponsor.networks import classify as classify
@@ -63,6 +61,7 @@ if TYPE_CHECKING:
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
+    from hydra_node.web.dashboard.service import run_dashboard as run_dashboard
     from hydra_node.web.gateway.service import GatewayOptions as GatewayOptions
     from hydra_node.web.gateway.service import run_gateway as run_gateway
 
@@ -96,7 +95,7 @@ _MODULES = {
     "TrainingOptions": "roles.sponsor.options",
     "Transaction": "client.account",
     "classify": "roles.sponsor.networks",
-    "run_dashboard": "dashboard",
+    "run_dashboard": "web.dashboard.service",
     "run_gateway": "web.gateway.service",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",

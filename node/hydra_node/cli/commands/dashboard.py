@@ -14,9 +14,9 @@ from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
 from hydra_node.client.config import current
 from hydra_node.client.session import NoNetworkError
-from hydra_node.dashboard import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
+from hydra_node.web.dashboard.service import WEB, run_dashboard
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.dashboard import read_web_password
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import is_allowed_host
+from hydra_node.web.dashboard.service import read_web_password
 
 
 @pytest.mark.parametrize(
