@@ -73,6 +73,11 @@ BENCHMARKS = (
         options=("--model", "sentence-transformers/all-MiniLM-L6-v2", "--data"),
         datasets=(data.SUPPORT_REQUESTS,),
     ),
+    Benchmark(
+        "memory",
+        "memory and time of LoRA on 1,024 tokens, against peft with gradient checkpointing",
+        options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct", "--bits", "16"),
+    ),
     Benchmark("gateway", "the share of its browsers' work that a gateway repeats"),
     Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
     Benchmark(
