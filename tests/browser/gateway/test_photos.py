@@ -80,7 +80,8 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
         for index, (title, path) in enumerate(references.items()):
             with open_table(path, ReadOptions(), print) as table:
-                schema = ItemSchema(**infer_schema(table, image_size=SHAPE[0]))
+                image_size = SHAPE[0] if path.is_dir() else None
+                schema = ItemSchema(**infer_schema(table, image_size=image_size))
                 found = to_items(table, schema)
             reference = str(await sponsor.add(pack(schema, found)))
             wants = parse_wants(WANTS[schema.modality], schema)
