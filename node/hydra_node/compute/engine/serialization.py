@@ -4,7 +4,7 @@ import itertools
 import json
 import math
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
@@ -22,6 +22,8 @@ _NAMES = {
     "bool": "BOOL",
 }
 _TYPES = {short: np.dtype(name) for name, short in _NAMES.items()}
+# Only exports write these. NumPy has no bfloat16, so its codes come as uint16.
+_WRITTEN_NAMES = _NAMES | {"int8": "I8", "bfloat16": "BF16", "uint16": "BF16"}
 _ALIGNMENT = 8
 _METADATA = "__metadata__"
 
@@ -30,6 +32,14 @@ Tensors = dict[str, npt.NDArray[Any]]
 
 class InvalidTensorsError(HydraError):
     """The data is not valid safetensors."""
+
+
+class Layout(NamedTuple):
+    """What the header says of a tensor: its `dtype`, such as "float32", the bytes of one element, and its shape."""
+
+    dtype: str
+    itemsize: int
+    shape: tuple[int, ...]
 
 
 class _Entry(msgspec.Struct):
@@ -45,18 +55,25 @@ def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, 
 
 def buffers(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> list[memoryview]:
     """Return the consecutive parts of a safetensors file, which alias the tensors."""
+    layouts = {name: Layout(tensor.dtype.name, tensor.itemsize, tensor.shape) for name, tensor in tensors.items()}
+    prefix, order = file_header(layouts, metadata)
+    contents = (np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8).data for name in order)
+    return [memoryview(prefix), *contents]
+
+
+def file_header(layouts: Mapping[str, Layout], metadata: Mapping[str, str]) -> tuple[bytes, list[str]]:
+    """Return the start of a safetensors file, and the names of the tensors in the order in which their bytes follow."""
     header: dict[str, object] = {_METADATA: dict(metadata)}
     end = 0
     # Widest dtypes first, so that every tensor is aligned.
-    order = sorted(tensors, key=lambda name: (-tensors[name].itemsize, name))
+    order = sorted(layouts, key=lambda name: (-layouts[name].itemsize, name))
     for name in order:
-        tensor = tensors[name]
-        start, end = end, end + tensor.nbytes
-        header[name] = {"dtype": _NAMES[tensor.dtype.name], "shape": tensor.shape, "data_offsets": (start, end)}
+        dtype, itemsize, shape = layouts[name]
+        start, end = end, end + itemsize * math.prod(shape)
+        header[name] = {"dtype": _WRITTEN_NAMES[dtype], "shape": shape, "data_offsets": (start, end)}
     text = json.dumps(header).encode()
     text += b" " * (-len(text) % _ALIGNMENT)
-    prefix = memoryview(len(text).to_bytes(_ALIGNMENT, "little") + text)
-    return [prefix, *(np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8).data for name in order)]
+    return len(text).to_bytes(_ALIGNMENT, "little") + text, order
 
 
 def load(data: bytes | memoryview) -> tuple[Tensors, dict[str, str]]:

@@ -1,10 +1,13 @@
 """Download a transformers model, give it a head for a task, and choose which of its weights a job trains."""
 
+import math
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import huggingface_hub
+import safetensors
 import torch
 import transformers
 from torch import nn
@@ -17,7 +20,7 @@ from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.roles.sponsor import token_rows
 from hydra_node.roles.sponsor.options import Note
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.recipe import FloatType, Task, TransformersRecipe
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
@@ -72,6 +75,17 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
 def is_untrained(folder: Path) -> bool:
     """Return whether a folder describes a model without holding its weights."""
     return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
+
+
+def checkpoint_dtype(folder: Path) -> FloatType:
+    """Return the type of most weights in a model's files, which its config may omit or misstate. Default: float32."""
+    halves = {"BF16": FloatType.BFLOAT16, "F16": FloatType.FLOAT16}
+    elements = Counter({FloatType.FLOAT32: 0})
+    for path in folder.glob("model*.safetensors"):
+        with library_errors(f"read {path}"), safetensors.safe_open(path, "pt") as file:
+            for tensor in map(file.get_slice, file.keys()):
+                elements[halves.get(tensor.get_dtype(), FloatType.FLOAT32)] += math.prod(tensor.get_shape())
+    return max(elements, key=elements.__getitem__)
 
 
 def _refuse_outside_links(folder: Path) -> None:

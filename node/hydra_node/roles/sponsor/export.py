@@ -6,12 +6,12 @@ import logging
 import os
 import tempfile
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import numpy as np
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
@@ -19,7 +19,8 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler, serialization
 from hydra_node.compute.engine.evaluate import evaluate_model, read_checkpoint
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.exact.weights import widen
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, widen
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets import columns, sharded
@@ -39,9 +40,12 @@ from hydra_node.protocol.jobs.job import (
 )
 from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
+    ADAPTER_FOLDER,
     RECIPE_FILE,
     RECIPE_KEY,
+    SCALES_PREFIX,
     WEIGHTS_FILE,
+    FloatType,
     ModuleRecipe,
     NetworkRecipe,
     Recipe,
@@ -72,6 +76,17 @@ tags: [hydra]
 ## Usage
 ```python
 {usage}
+```
+{adapter}"""
+_ADAPTER_USAGE = """
+The folder `{folder}` holds only what was trained. To apply it to the base model:
+```python
+from peft import PeftModel
+from transformers import AutoConfig, {auto_class}
+
+config = AutoConfig.from_pretrained(".")
+base = {auto_class}.from_pretrained("BASE MODEL", config=config{options})
+model = PeftModel.from_pretrained(base, "{folder}")
 ```
 """
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
@@ -130,7 +145,8 @@ def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> V
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
     """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
 
-    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job.
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. It gets
+    the type of its base model's checkpoint. Any other model is written in float32.
 
     Raises:
         UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
@@ -138,12 +154,12 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
     """
     recipe = read_recipe(program)
     if not isinstance(recipe, TransformersRecipe):
-        _save_tensors(program, parameters, recipe, folder / WEIGHTS_FILE)
+        _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
         return
     files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
     with tempfile.TemporaryDirectory(prefix=".hydra-", dir=folder) as scratch:
         tensors = Path(scratch) / WEIGHTS_FILE
-        _save_tensors(program, parameters, recipe, tensors)
+        _save_as_stored(_state(program, parameters), tensors)
         rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
         if is_own:
             rebuild()
@@ -165,18 +181,41 @@ def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, 
     save_transformers(recipe, files, Path(tensors), Path(folder))
 
 
-def _save_tensors(program: Program, parameters: Vector, recipe: Recipe, path: Path) -> None:
-    weights = {name: widen(weight) for name, weight in program.read_frozen().items()}
-    weights |= program.unflatten(parameters, "state/")
-    tensors = {name.removeprefix("state/"): each for name, each in weights.items() if name.startswith("state/")}
+def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
+    """Return the parameters and buffers of the traced module, by their names in it."""
+    inputs = program.read_frozen() | program.unflatten(parameters, "state/")
+    return {name.removeprefix("state/"): each for name, each in inputs.items() if name.startswith("state/")}
+
+
+def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
+    arrays: dict[str, Array] = {}
+    for name, tensor in tensors.items():
+        if isinstance(tensor, CompactWeight):
+            arrays[name] = tensor.codes
+            if tensor.encoding is Encoding.INT8:
+                arrays[SCALES_PREFIX + name] = tensor.scales
+        else:
+            arrays[name] = tensor
+    with path.open("wb") as file:
+        file.writelines(serialization.buffers(arrays, {}))
+
+
+def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleRecipe, path: Path) -> None:
     metadata = {}
     if isinstance(recipe, NetworkRecipe):
         metadata[RECIPE_KEY] = msgspec.json.encode(recipe).decode()
-    elif isinstance(recipe, ModuleRecipe):
+    else:
         # Buffers that are not persistent would make `load_state_dict` fail.
         tensors = {name: tensors[name] for name in recipe.names if name in tensors}
+    layouts = {}
+    for name, tensor in tensors.items():
+        dtype = np.dtype(np.float32) if isinstance(tensor, CompactWeight) else tensor.dtype
+        layouts[name] = serialization.Layout(dtype.name, dtype.itemsize, tensor.shape)
+    header, order = serialization.file_header(layouts, metadata)
     with path.open("wb") as file:
-        file.writelines(serialization.buffers(tensors, metadata))
+        file.write(header)
+        for name in order:
+            file.write(widen(tensors[name]).reshape(-1).data)
 
 
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
@@ -202,12 +241,12 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
     parameters = read_trained(ipfs, trained, program)
     _, validation = open_samples(ipfs, program).split(trained.spec)
     folder.mkdir()
-    with ThreadPoolExecutor(1) as thread:
-        saving = thread.submit(save_model, program, parameters, folder)
-        metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
-        saving.result()
+    # One after the other, because the evaluation alone may take all the memory that the job was planned for.
+    save_model(program, parameters, folder)
+    metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
     data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
-    card = _model_card(trained, read_recipe(program), data_license, metrics)
+    has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
+    card = _model_card(trained, read_recipe(program), data_license, metrics, has_8_bits=has_8_bits)
     (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8")
     (folder / "README.md").write_text(card, encoding="utf-8")
     return metrics
@@ -248,6 +287,23 @@ def _usage(recipe: Recipe) -> str:
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 
 
+def _adapter_usage(recipe: Recipe) -> str:
+    if not isinstance(recipe, TransformersRecipe) or not recipe.lora:
+        return ""
+    head = recipe.task.traits.head
+    irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM"}
+    auto_class = "AutoModelFor" + irregular.get(head, head.title().replace("_", ""))
+    options = "" if recipe.task.generates else ", ignore_mismatched_sizes=True"  # the adapter replaces the head
+    return _ADAPTER_USAGE.format(folder=ADAPTER_FOLDER, auto_class=auto_class, options=options)
+
+
+def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
+    dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
+    if has_8_bits:
+        return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
+    return dtype
+
+
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
     """Say how much of the certified work an honest committee has replayed."""
     if not certifications:
@@ -264,7 +320,9 @@ def describe_coverage(audit_rate: float, certifications: Sequence[Certification]
     )
 
 
-def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics) -> str:
+def _model_card(
+    trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics, *, has_8_bits: bool = False
+) -> str:
     spec = trained.spec
     origin = spec.provenance
     header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
@@ -273,6 +331,7 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
     facts = {
         "Title": job_title(spec),
         "Model": describe_model(spec),
+        "Weights": _describe_weights(recipe, has_8_bits),
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Dataset CID": origin.dataset or spec.dataset,
@@ -299,4 +358,5 @@ def _model_card(trained: TrainedModel, recipe: Recipe, data_license: str, metric
         coverage=describe_coverage(spec.audit_rate, trained.certifications),
         warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),
         usage=_usage(recipe),
+        adapter=_adapter_usage(recipe),
     )

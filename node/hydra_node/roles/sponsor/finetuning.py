@@ -95,7 +95,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling, tokens)
+    dtype = base_model.checkpoint_dtype(folder)
+    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling, tokens, dtype)
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()

@@ -13,6 +13,9 @@ from hydra_node.errors import UnsupportedModelError
 
 RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
+ADAPTER_FOLDER = "adapter"
+SCALES_PREFIX = "scales/"
+"""Precedes the name of an 8-bit weight to name its scales, in the file from which a model is rebuilt."""
 RECIPE_KEY = "hydra"
 """The entry of the weights' metadata that holds their recipe."""
 MAX_LORA_RANK = 1024
@@ -95,11 +98,20 @@ class SmallModel(StrEnum):
     CNN = "cnn"
 
 
+class FloatType(StrEnum):
+    """The type in which a checkpoint stores its weights, by its name in torch."""
+
+    FLOAT32 = "float32"
+    BFLOAT16 = "bfloat16"
+    FLOAT16 = "float16"
+
+
 class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """A transformers model, whose config and tokenizer or image processor are next to the recipe.
 
     `output_scaling` is the factor and the offset that turn a regression's output into the unit of its labels.
     `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
+    `dtype` is that of the base model's checkpoint, and so that of the export.
     """
 
     task: Task
@@ -107,6 +119,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     head_only: bool = False
     output_scaling: tuple[float, float] | None = None
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
+    dtype: FloatType = FloatType.FLOAT32
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

@@ -1,0 +1,122 @@
+"""An export has its base model's type, and its adapter gives the same outputs on that base model."""
+
+import re
+
+import numpy as np
+import pytest
+import safetensors.torch
+import torch
+import transformers
+
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.exact.weights import Encoding, widen
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.protocol.jobs.job import open_program
+from hydra_node.roles.sponsor import export, memory_plan, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
+from tests.support.training.pretrained import save_model
+
+pytestmark = pytest.mark.slow
+
+TEXT = Column("text", "text")
+CLASSES = (
+    [TEXT, Column("label", "category", "label", names=("a", "b", "c"))],
+    [{"text": "very " * n + "good", "label": n % 3} for n in range(8)],
+)
+PRICES = (
+    [TEXT, Column("price", "number", "label", mean=300_000.0, scale=1000.0)],
+    [{"text": "very " * n + "good", "price": 300_000.0 + 500 * n} for n in range(8)],
+)
+ANSWERS = (
+    [Column("question", "text", "prompt"), Column("answer", "text", "completion")],
+    [{"question": "very " * n + "good", "answer": "yes"} for n in range(8)],
+)
+T5_TOKENS = {"decoder_start_token_id": 0, "pad_token_id": 0, "eos_token_id": 3}
+
+
+def save_base(kind, folder, dtype, **config):
+    save_model(kind, folder, **config)
+    weights = safetensors.torch.load_file(folder / "model.safetensors")
+    converted = {name: tensor.to(dtype) for name, tensor in weights.items()}
+    safetensors.torch.save_file(converted, folder / "model.safetensors")  # the config may now misstate the type
+    return folder
+
+
+def create_job(ipfs, base, data):
+    """Return a LoRA job's program, and parameters that differ everywhere from the initial ones."""
+    options = TrainingOptions(lora=2, steps=2, batch=2)
+    draft = planner.draft(ipfs, str(base), sharded.write(ipfs, *data, license_name="MIT"), options, lambda _: None)
+    program = open_program(ipfs, planner.store(ipfs, draft, options))
+    parameters = program.read_parameters()
+    parameters += np.random.default_rng(0).normal(0, 0.1, parameters.shape)
+    return program, parameters
+
+
+def load_as_the_card_says(recipe, base):
+    [code] = re.findall(r"```python\n(.*)```", export._adapter_usage(recipe), re.DOTALL)
+    variables = {}
+    exec(code.replace('"BASE MODEL"', repr(str(base))), variables)
+    return variables["model"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "config", "data", "dtype"),
+    [
+        ("llama", {}, ANSWERS, torch.bfloat16),
+        ("llama", {"tie_word_embeddings": False}, ANSWERS, torch.float32),
+        ("gpt2", {}, ANSWERS, torch.float32),
+        ("t5", T5_TOKENS, ANSWERS, torch.float32),
+        ("bert", {}, CLASSES, torch.float32),
+        ("bert", {}, PRICES, torch.float16),
+    ],
+)
+def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
+    base = save_base(kind, tmp_path / "base", dtype, **config)
+    program, parameters = create_job(ipfs, base, data)
+    recipe = export.read_recipe(program)
+    assert recipe.trained_tokens or kind != "llama"
+    export.save_model(program, parameters, tmp_path, is_own=True)
+
+    monkeypatch.chdir(tmp_path)
+    adapted = load_as_the_card_says(recipe, base).float()
+    merged = type(adapted.get_base_model()).from_pretrained(tmp_path)
+    assert merged.dtype is (torch.float32 if recipe.output_scaling else dtype)
+    stored = safetensors.torch.load_file(tmp_path / "model.safetensors")
+    assert max(stored.values(), key=torch.numel).dtype is dtype
+    tokens = torch.tensor([[2, 7, 5, 256, 3]])
+    inputs = {"input_ids": tokens} | ({"decoder_input_ids": tokens} if kind == "t5" else {})
+    offset = recipe.output_scaling[1] if recipe.output_scaling else 0
+    expected = merged.float()(**inputs).logits - offset
+    tolerance = 1e-5 if dtype is torch.float32 else 1e-2
+    assert (adapted(**inputs).logits - offset - expected).abs().max() <= tolerance * expected.abs().max()
+
+
+def test_weights_are_rounded_once_and_stay_tied(ipfs, tmp_path):
+    base = save_model("llama", tmp_path / "base", hidden_size=64)
+    program, parameters = create_job(ipfs, base, ANSWERS)
+    export.save_model(program, parameters, tmp_path, is_own=True)
+
+    original, merged = (safetensors.torch.load_file(each / "model.safetensors") for each in (base, tmp_path))
+    assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, torch.bfloat16)
+    layer = "model.layers.0.self_attn.q_proj"
+    trained = program.unflatten(parameters)
+    down, up = (torch.from_numpy(trained[f"base_model.model.{layer}.lora_{side}.default.weight"]) for side in "AB")
+    assert merged[f"{layer}.weight"].equal((original[f"{layer}.weight"].float() + 2 * (up @ down)).bfloat16())
+    model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
+    assert model.lm_head.weight is model.model.embed_tokens.weight
+
+
+def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monkeypatch):
+    monkeypatch.setattr(memory_plan.MemoryPlanner, "fastest", lambda self, *_: self.smallest(lossless=False))
+    base = save_model("llama", tmp_path / "base", tie_word_embeddings=False)
+    program, parameters = create_job(ipfs, base, ANSWERS)
+    checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
+    export.write_folder(ipfs, export.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+
+    [stored] = (each for name, each in program.read_frozen().items() if "embed_tokens" in name)
+    assert stored.encoding is Encoding.INT8
+    exported = safetensors.torch.load_file(tmp_path / "out" / "model.safetensors")
+    assert exported["model.embed_tokens.weight"].equal(torch.from_numpy(widen(stored)).bfloat16())
+    card = (tmp_path / "out" / "README.md").read_text()
+    assert "only in 8 bits" in card and "PeftModel" in card
