@@ -1,5 +1,7 @@
 """Traced torch code computes what torch computes in float64, in the forward and in the backward pass."""
 
+import itertools
+
 import pytest
 import torch
 from torch import nn
@@ -23,6 +25,29 @@ def write_through_views(x):
     y[y > 2] = 0.5
     y.view(3, -1).relu_()
     return y + row[:, None]
+
+
+def fill_by_slices(x):
+    y = torch.zeros_like(x)
+    for row in range(1, 4):
+        y[:, row] = y[:, row - 1] * 0.5 + x[:, row]
+    y[1:2] = x[:1]
+    y[..., 4:] += x[..., :2]
+    y.view(-1)[7:50] = 1.0
+    y.mT[:, :, 2] = x[..., 0]
+    return y
+
+
+def triangular_systems(x):
+    """The triangle that is not read holds numbers too, and a size of 5 leaves the last blocks incomplete."""
+    matrix = x[0, :, :, :5] * 0.3 + 2 * torch.eye(5)
+    sides = [(True, x), (False, x.mT)]
+    return torch.cat(
+        [
+            torch.linalg.solve_triangular(matrix, known, upper=upper, left=left, unitriangular=unit).flatten(1)
+            for (left, known), upper, unit in itertools.product(sides, (False, True), (False, True))
+        ]
+    )
 
 
 def write_at_indices(x):
@@ -84,6 +109,7 @@ ACCURATE = {
     "one hot": lambda x: x * F.one_hot(labels(x[..., 0], 6), 6),
     "embedding": lambda x: F.embedding(labels(x, 12), x.view(12, 30), padding_idx=2, scale_grad_by_freq=True),
     "writes through views": write_through_views,
+    "writes by slices": fill_by_slices,
     "writes to copies": write_to_copies,
     "integer powers": lambda x: x * (3 ** (labels(x, 9) + 10) % 7 + (labels(x, 5) - 2) ** (labels(x, 34) - 3) % 5),
     "any of no axes": lambda x: x * torch.any(x > 1, dim=()) + torch.all(x > 0, dim=()),
@@ -124,6 +150,7 @@ with seeded(0):
     QUANTIZED = {
         "linear": nn.Linear(6, 7),
         "products": lambda x: (x @ x.mT) @ x + (x[0, 0, :, 0] @ x[1, 1]) + (x @ x[0, 0, 0])[..., None],
+        "triangular systems": triangular_systems,
         "einsum": lambda x: torch.einsum("bcij,bdij->bcd", x, x),
         "attention": lambda x: F.scaled_dot_product_attention(x, x, x, is_causal=True),
         "masked attention": lambda x: F.scaled_dot_product_attention(x, x, x, attn_mask=x[..., :5] > 0.5),

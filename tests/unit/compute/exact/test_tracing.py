@@ -45,6 +45,33 @@ def test_a_refusal_names_the_cause_and_the_line(function, reason):
     assert f"test_tracing.py, line {function.__code__.co_firstlineno}" in str(refusal.value)
 
 
+def with_table():
+    module = nn.Linear(3, 3)
+    module.table, module.source = nn.Buffer(torch.zeros(3)), nn.Buffer(torch.arange(3.0))
+    return module
+
+
+def test_a_buffer_may_be_filled_with_a_table_before_it_is_read():
+    def loss(module, batch):
+        module.table.copy_(module.source * 2)
+        return module.table[2].expand(len(batch["x"])) + 0 * module(batch["x"]).sum(1)
+
+    module = with_table()
+    assert exact_gradient(module, loss, BATCH)[0] == 4 * len(BATCH["x"])
+    assert not module.table.any()
+
+
+@pytest.mark.parametrize(
+    "content",
+    [lambda module, y: y[0], lambda module, y: module.bias, lambda module, y: module.table + 1],
+    ids=["data", "trained weight", "itself"],
+)
+def test_a_buffer_may_not_carry_anything_to_the_next_call(content):
+    module = with_table()
+    with pytest.raises(tracing.UnsupportedOperatorError, match="in place"):
+        trace(lambda y: (y * module.table.copy_(content(module, y).detach())).sum(1), module)
+
+
 @pytest.mark.parametrize("tracks_statistics", [True, False])
 def test_batch_normalization_must_be_frozen(tracks_statistics):
     module = nn.BatchNorm1d(3, track_running_stats=tracks_statistics)
