@@ -10,7 +10,7 @@ import itertools
 import json
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any, cast
 
 import torch
@@ -55,14 +55,23 @@ def library_errors(action: str, remedy: str = "") -> Iterator[None]:
 def parse_config(document: bytes) -> Any:
     """Parse an untrusted config.json, ignoring loader settings. Raises UnsupportedModelError."""
     with library_errors("read the model's config.json"):
-        fields = _sanitize(json.loads(document))
+        fields = _sanitize(json.loads(document, object_hook=_special_float))
         name = fields.get("model_type")
+        if name == "mistral" and "layer_types" in fields:  # as AutoConfig reads it
+            name = fields["model_type"] = "ministral"
         if name not in transformers.CONFIG_MAPPING:
             raise UnsupportedModelError(
                 f"transformers {transformers.__version__} has no model type {name!r}, and jobs never run remote code",
                 remedy="upgrade transformers, or choose another model",
             )
         return transformers.CONFIG_MAPPING[name].from_dict(fields)
+
+
+def _special_float(fields: dict[str, Any]) -> Any:
+    """JSON has no infinity, so transformers writes {"__float__": "Infinity"} for it."""
+    if fields.keys() == {"__float__"} and fields["__float__"] in ("Infinity", "-Infinity", "NaN"):
+        return float(fields["__float__"])
+    return fields
 
 
 def _sanitize(fields: Any) -> Any:
@@ -121,7 +130,8 @@ def build(
     return cast(nn.Module, model)
 
 
-def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
+def skeleton(construct: Callable[[Any], nn.Module], config: Any) -> nn.Module:
+    """Return `construct(config)` without allocating its tensors. Raises UnsupportedModelError for too many layers."""
     counter = itertools.count()
 
     def count(*_: object) -> None:
@@ -129,7 +139,11 @@ def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
             raise UnsupportedModelError(f"the model has more than {_MAX_MODULES:,} modules")
 
     with nn.modules.module.register_module_module_registration_hook(count), torch.device("meta"):
-        model = model_class(config)
+        return construct(config)
+
+
+def _check_size(model_class: Any, config: Any, max_parameters: int) -> None:
+    model = skeleton(model_class, config)
     parameters = sum(each.numel() for each in model.parameters())
     buffers = sum(each.numel() for each in model.buffers())
     if parameters > max_parameters or buffers > max_parameters + _BUFFER_ELEMENTS:

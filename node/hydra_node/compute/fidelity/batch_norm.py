@@ -12,11 +12,15 @@ from hydra_node.compute.exact.graph import Graph
 from hydra_node.errors import UnsupportedModelError
 
 
+class UntrainedStatisticsError(UnsupportedModelError):
+    """A batch normalization layer still has its initial statistics."""
+
+
 def check_frozen_statistics(module: nn.Module, graphs: Iterable[Graph]) -> int:
     """Return the number of layers that normalize with frozen statistics in a module's graphs.
 
     Raises:
-        UnsupportedModelError: One of them has never been trained, so it would not normalize at all.
+        UntrainedStatisticsError: One of them has never been trained, so it would not normalize at all.
     """
     inputs = {name for graph in graphs for name in graph.inputs}
     used_buffers = {buffer for name, buffer in module.named_buffers() if f"state/{name}" in inputs}
@@ -27,7 +31,7 @@ def check_frozen_statistics(module: nn.Module, graphs: Iterable[Graph]) -> int:
     }
     for name, layer in layers.items():
         if _is_untrained(layer):
-            raise UnsupportedModelError(
+            raise UntrainedStatisticsError(
                 f"the batch normalization layer {name!r} is untrained. Exact training freezes its statistics, "
                 "so it would normalize nothing, and the model might not learn",
                 remedy="start from pretrained weights, or choose a model with GroupNorm or LayerNorm, such as ConvNeXt",

@@ -1,5 +1,6 @@
 """Download a transformers model, give it a head for a task, and choose which of its weights a job trains."""
 
+import copy
 import math
 from collections import Counter
 from collections.abc import Sequence
@@ -15,11 +16,11 @@ from transformers.pytorch_utils import Conv1D
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.compute.pretrained import library_errors, parse_config
+from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.roles.sponsor import token_rows
-from hydra_node.roles.sponsor.options import Note
+from hydra_node.roles.sponsor.options import ANOTHER_MODEL, Note
 from hydra_node.roles.sponsor.recipe import FloatType, Task, TransformersRecipe
 
 _HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
@@ -49,13 +50,10 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     else:
         name, _, revision = source.partition("@")
         note(f"fetching {source} from the Hugging Face Hub")
-        remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
-        with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
-            folder = Path(
-                huggingface_hub.snapshot_download(
-                    name, revision=revision or None, allow_patterns=list(_HUB_FILES), ignore_patterns=["*/*"]
-                )
-            )
+        folder = _download(name, revision, ["config.json"])
+        if (folder / "config.json").is_file():
+            read_config(folder)  # which may refuse the model, and spare the sponsor gigabytes of weights
+        folder = _download(name, revision, _HUB_FILES)
         origin = {"model": name, "revision": folder.name}
     if (folder / "adapter_config.json").exists():
         raise UnsupportedModelError(f"{source} is an adapter", remedy="merge it with peft's merge_and_unload() first")
@@ -70,6 +68,17 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
         with library_errors(f"read the license in {card}"):
             origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
     return folder, origin
+
+
+def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
+    source = f"{name}@{revision}" if revision else name
+    remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
+    with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
+        return Path(
+            huggingface_hub.snapshot_download(
+                name, revision=revision or None, allow_patterns=list(patterns), ignore_patterns=["*/*"]
+            )
+        )
 
 
 def is_untrained(folder: Path) -> bool:
@@ -100,7 +109,7 @@ def _refuse_outside_links(folder: Path) -> None:
 
 
 def read_config(folder: Path) -> Any:
-    """Return a model's config. Raises UnsupportedModelError if it is invalid or describes a speech model."""
+    """Return a model's config. Raises UnsupportedModelError if it is invalid, or of a kind that never works."""
     config = parse_config((folder / "config.json").read_bytes())
     speech_models = (
         transformers.MODEL_FOR_SPEECH_SEQ_2_SEQ_MAPPING,
@@ -112,21 +121,45 @@ def read_config(folder: Path) -> Any:
         raise UnsupportedModelError(
             f"{config.model_type} is a model for speech or other audio, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
+            remedy=ANOTHER_MODEL,
+        )
+    if _has_experts(config):
+        raise UnsupportedModelError(
+            f"{config.model_type} is a mixture of experts, which Hydra does not support",
+            expected="a dense model, in which every token passes through the same layers",
+            remedy=ANOTHER_MODEL,
         )
     return config
 
 
+def _has_experts(config: Any) -> bool:
+    """Go by the layers, because the configs of several dense models also have a number of experts."""
+    if "expert" not in config.to_json_string(use_diff=False) or type(config) not in transformers.MODEL_MAPPING:
+        return False
+    with library_errors("build the model"):
+        model = skeleton(transformers.AutoModel.from_config, copy.deepcopy(config))
+    return any(name.endswith(".experts") or "Experts" in type(layer).__name__ for name, layer in model.named_modules())
+
+
 def architecture(task: Task, config: Any) -> Any:
     """Return the transformers class for a task and config. Raises UnsupportedModelError."""
-    classes = getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
-    if type(config) not in classes:
+    if type(config) not in _classes(task):
+        is_multimodal = type(config) in transformers.MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING
+        kind = " are vision-language models, and" if is_multimodal else ""
+        other_tasks = [each for each in Task if type(config) in _classes(each)]
         raise UnsupportedModelError(
-            f"{config.model_type} models do not support the task {task}", remedy="choose another --model or --task"
+            f"{config.model_type} models{kind} do not support the task {task}",
+            expected=f"data for {' or '.join(other_tasks)}" if other_tasks else "",
+            remedy=ANOTHER_MODEL,
         )
-    found = classes[type(config)]
+    found = _classes(task)[type(config)]
     if isinstance(found, tuple):
         return found[0]
     return found
+
+
+def _classes(task: Task) -> Any:
+    return getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
 
 
 def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
@@ -148,6 +181,9 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     config = read_config(folder)
     _check_direction(config, task)
     model_class = architecture(task, config)
+    if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
+        note(f"only the language model of {config.model_type} is trained and exported")
+        config = config.get_text_config()
     new_head = bool(labels) and not has_head(folder, task, labels)
     if new_head:
         config.id2label = dict(enumerate(labels))
@@ -238,6 +274,9 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     Raises:
         UnsupportedModelError: The model has no layer that LoRA can adapt.
     """
+    for parameter in model.parameters():
+        if parameter.dim() < 2:  # torch's convolutions refuse a 16-bit bias beside float32 activations
+            parameter.data = parameter.data.float()
     backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
     head = [each for each in model.parameters() if each not in backbone]
     if recipe.lora:
@@ -263,10 +302,11 @@ def _add_lora(model: Any, backbone: set[nn.Parameter], rank: int) -> nn.Module:
     import peft  # takes seconds
 
     output = model.get_output_embeddings()  # may be tied to the backbone's embeddings
+    used = set(getattr(model.base_model, "language_model", model).modules())  # a text reaches no vision tower
     layers = {
         name: layer
         for name, layer in model.named_modules()
-        if isinstance(layer, nn.Linear | Conv1D) and layer.weight in backbone and layer is not output
+        if layer in used and _takes_adapter(model, name, layer) and layer.weight in backbone and layer is not output
     }
     if not layers:
         raise UnsupportedModelError("the model has no linear layers for LoRA", remedy="pass --lora 0 or --head-only")
@@ -275,3 +315,14 @@ def _add_lora(model: Any, backbone: set[nn.Parameter], rank: int) -> nn.Module:
         settings = peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=list(layers), fan_in_fan_out=transposed)
         adapted: nn.Module = peft.get_peft_model(model, settings)
     return adapted
+
+
+def _takes_adapter(model: Any, name: str, layer: nn.Module) -> bool:
+    """Return whether a layer is linear, and is always called. Code that only reads its weight would skip an adapter."""
+    owner_name, _, role = name.rpartition(".")
+    owner = model.get_submodule(owner_name)
+    # The fused kernels of state-space layers read these weights, and peft refuses some of them for that reason.
+    is_state_space = hasattr(owner, "A_log") and hasattr(owner, "D")
+    if (is_state_space or isinstance(owner, nn.MultiheadAttention)) and role in ("dt_proj", "out_proj"):
+        return False
+    return isinstance(layer, nn.Linear | Conv1D)

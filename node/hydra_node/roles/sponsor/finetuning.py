@@ -69,7 +69,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         options = replace(options, lora=base_model.choose_lora_rank(model))
         if options.lora:
             note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
-    width = getattr(model.config, "hidden_size", 768)
+    width = getattr(model.config.get_text_config(), "hidden_size", 768)
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.

@@ -23,6 +23,8 @@ BROWSER_BATCH = 256  # a smaller one leaves phones no samples that are worth a r
 BROWSER_WAIT = 10.0
 OVERRIDABLE = ("optimizer", "local", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "browser_wait")
 """The spec fields that have no option of their own, which a sponsor may set directly."""
+ANOTHER_MODEL = "choose another --model; docs/reference/models.md lists the architectures that work"
+"""The only remedy for a sponsor who did not write the model."""
 
 Note = Callable[[str], None]
 """Receives one line for the sponsor about a decision or a change to the data."""

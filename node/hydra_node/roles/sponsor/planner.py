@@ -1,9 +1,10 @@
 """From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
 import bisect
+import contextlib
 import tempfile
 from collections import Counter, deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -17,8 +18,10 @@ from hydra_node.compute.engine.manifest import sample_bytes
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.exact.weights import Encoding
+from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
 from hydra_node.datasets import sharded
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
@@ -27,8 +30,8 @@ from hydra_node.roles.sponsor.draft import Draft, count_trainable
 from hydra_node.roles.sponsor.gradient_check import GradientCheck, check_gradient
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.memory_plan import Budget
-from hydra_node.roles.sponsor.options import Note, TrainingOptions, apply_overrides
-from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel
+from hydra_node.roles.sponsor.options import ANOTHER_MODEL, Note, TrainingOptions, apply_overrides
+from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel, TransformersRecipe
 from hydra_node.system.filesystem import folder_on_disk
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
@@ -108,7 +111,8 @@ def store(
     micro_batch = options.micro_batch or _micro_batch(drafted, share)
     lengths = packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)
     buckets = packaging.choose_buckets(lengths)
-    traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, micro_batch=micro_batch, buckets=buckets)
+    with _naming_the_architecture(drafted):
+        traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, micro_batch=micro_batch, buckets=buckets)
     plan = traced.fastest_plan(_budget(drafted, options, traced, lengths))
     with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:
         folder = Path(name)
@@ -119,8 +123,30 @@ def store(
         spec = _first_spec(drafted, counts)
         program = load_program(spec, folder.iterdir())
         train, _ = open_samples(ipfs, program).split(spec)
-        report(check_gradient(drafted, program, train))
+        with _naming_the_architecture(drafted):
+            check = check_gradient(drafted, program, train)
+        report(check)
         return spec.replace(program=str(ipfs.add(folder)))
+
+
+@contextlib.contextmanager
+def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
+    """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
+    if not isinstance(drafted.recipe, TransformersRecipe):
+        yield
+        return
+    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
+
+    model: Any = drafted.module
+    try:
+        with library_errors("run it"):
+            yield
+    except UntrainedStatisticsError:
+        raise  # its remedy needs no change to the code
+    except UnsupportedModelError as error:
+        raise type(error)(
+            f"cannot train this {model.config.model_type} model: {error.what}", remedy=ANOTHER_MODEL
+        ) from error
 
 
 def _budget(drafted: Draft, options: TrainingOptions, traced: packaging.TracedProgram, lengths: Counter[int]) -> Budget:

@@ -30,7 +30,8 @@ class TextClassification(TextPreprocessor):
                 remedy="set tokenizer.pad_token and save it again",
             )
         # Decoders classify the last token before the padding.
-        self.model.config.pad_token_id = self.processor.pad_token_id
+        for config in (self.model.config, self.model.config.get_text_config()):
+            config.pad_token_id = self.processor.pad_token_id
         # Some models are told to which text of a pair each token belongs.
         probe = self.processor(*["a"] * len(self._inputs))
         self._segments = 1 + max(probe.get("token_type_ids", [0]))

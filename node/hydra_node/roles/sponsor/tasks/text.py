@@ -17,6 +17,7 @@ from hydra_node.roles.sponsor.options import InvalidRequestError
 from hydra_node.roles.sponsor.tasks.base import Batch, Preprocessor
 
 DEFAULT_MAX_LENGTH = 1024
+_NO_LIMIT = 1 << 24
 PADDING = -1
 """Marks padding among token IDs, since a model's own padding token may also occur in the text."""
 
@@ -28,11 +29,13 @@ class TextPreprocessor(Preprocessor):
         self.processor = tokenizer = self._load_tokenizer()
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token
-        positions = getattr(self.model.config, "max_position_embeddings", 0)
-        limit = min(tokenizer.model_max_length, positions if positions > 0 else 1 << 24)
+        limit = min(tokenizer.model_max_length, _longest_text(self.model.config.get_text_config()))
         self._max_length = self.options.max_length or min(limit, DEFAULT_MAX_LENGTH)
         if self._max_length > limit:
-            raise InvalidRequestError(f"--max-length {self._max_length} is too long", expected=f"at most {limit}")
+            raise InvalidRequestError(
+                f"--max-length {self._max_length} is too long for this {self.model.config.model_type} model",
+                expected=f"at most {limit}",
+            )
         self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
         self._vocabulary = self.model.get_input_embeddings().num_embeddings
         tokens = Feed(name="input", dtype="int32", minimum=0, maximum=self._vocabulary - 1, padding=PADDING)
@@ -71,6 +74,18 @@ class TextPreprocessor(Preprocessor):
         return {"input": ids, "label": label}
 
 
+def _longest_text(config: Any) -> int:
+    """Return the most tokens that a model can be trained on at once."""
+    limits = [getattr(config, "max_position_embeddings", None) or 0, _NO_LIMIT]
+    # LongRoPE switches all of a batch to its long factors once the padded length exceeds the original one. A short
+    # text would then be trained with other frequencies than it is read with later, depending on its neighbors.
+    rope = getattr(config, "rope_parameters", None) or {}
+    for settings in (rope, *rope.values()):  # some models have settings for each type of layer
+        if isinstance(settings, dict) and settings.get("rope_type") == "longrope":
+            limits.append(settings["original_max_position_embeddings"])
+    return min(limit for limit in limits if limit > 0)
+
+
 def token_label_feed(classes: int) -> Feed:
     """Describe a label that has one of `classes`, or IGNORE_INDEX, for each token."""
     return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
@@ -79,7 +94,7 @@ def token_label_feed(classes: int) -> Feed:
 def text_inputs(model: Any, batch: Batch) -> dict[str, Tensor]:
     """Return the arguments with which a transformers model reads a batch's tokens."""
     is_token = batch["input"] != PADDING
-    padding_token = getattr(model.config, "pad_token_id", None) or 0
+    padding_token = getattr(model.config.get_text_config(), "pad_token_id", None) or 0
     inputs = {"input_ids": batch["input"].where(is_token, padding_token), "attention_mask": is_token.long()}
     if "segment" in batch:
         inputs["token_type_ids"] = batch["segment"]
