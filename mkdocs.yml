@@ -71,6 +71,7 @@ nav:
       - reference/configuration.md
       - reference/endpoints.md
       - reference/data-formats.md
+      - reference/models.md
       - reference/training.md
       - reference/arithmetic.md
       - protocol.md
