@@ -4,6 +4,7 @@ Run it only together with an increase of `hydra_node.compute.exact.graph.VERSION
 """
 
 import base64
+import math
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,7 @@ from hydra_node.compute.exact.builder import Builder, ValueKind, concat, element
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, codes_and_scales, encode, widen
 
 KINDS = {DType.FLOAT: ValueKind.FLOAT, DType.INT: ValueKind.INT}
 SPECIAL_FLOATS = [0.0, -0.0, 1.0, -1.0, 0.5, 1.5, -2.5, 1e-45, -1e-40, 1.2e-38, 3.4e38, -3.4e38, 87.5, -87.5, 88.5]
@@ -85,18 +87,49 @@ def lookup_case(builder):
     }
 
 
+def compact_weights():
+    """Return a matrix of 17 x 19 in each compact encoding, with subnormal numbers, and infinity where it exists."""
+    shape = (17, 19)
+    size = math.prod(shape)
+    weights: dict[Encoding, Frozen] = {}
+    for encoding, infinity in ((Encoding.BFLOAT16, 0x7F80), (Encoding.FLOAT16, 0x7C00)):
+        codes = codes_and_scales(encode(random_floats(encoding, size), encoding))[0].view(np.uint16)
+        codes[:6] = [0x8000, 0x0001, 0x8003, 0x007F, 0x03FF, infinity - 1]
+        codes[-1] = infinity
+        weights[encoding] = CompactWeight.of_halves(encoding, codes.view(encoding.code_type).reshape(shape))
+    weights[Encoding.INT8] = encode(random_floats(Encoding.INT8, size).reshape(shape), Encoding.INT8)
+    return weights
+
+
+def compact_case(builder):
+    """Products and lookups that read weights in 16 and 8 bits, in both layouts."""
+    outputs = {}
+    for encoding, weight in compact_weights().items():
+        table = builder.input(encoding.value, ValueKind.FLOAT, weight.shape)
+        for name, rows in {"rows": table, "columns": table.move(0, 1)}.items():
+            matrix = rows.expand((1, *rows.shape))
+            outputs[f"product of {encoding} {name}"] = matmul(matrix, matrix)
+            outputs[f"gather of {encoding} {name}"] = gather(rows, builder.range(rows.shape[0]))
+    return outputs
+
+
 def build() -> bytes:
     """Return the content of vectors.json."""
+    compact = {encoding.value: widen(weight) for encoding, weight in compact_weights().items()}
+    # The file holds float32 only, which the self-test encodes again.
+    assert all(np.array_equal(widen(encode(array, Encoding(name))), array) for name, array in compact.items())
     lines = []
-    for case in (elementwise_case, matrix_case, lookup_case):
+    for case in (elementwise_case, matrix_case, lookup_case, compact_case):
         builder = Builder()
         graph = builder.finish(case(builder))
-        outputs = executor(builder.constants, REFERENCE).run(graph, {})
+        arrays = builder.constants | compact
+        outputs = executor(arrays, REFERENCE).run(graph, {})
         vector = self_test.KnownResult(
             name=case.__name__.removesuffix("_case"),
             graph=msgspec.Raw(graph.to_bytes()),
-            inputs={name: base64.b64encode(builder.constants[name].tobytes()).decode() for name in graph.inputs},
+            inputs={name: base64.b64encode(arrays[name].tobytes()).decode() for name in graph.inputs},
             digests={name: self_test.digest(output) for name, output in outputs.items()},
+            encodings={name: Encoding(name) for name in graph.inputs if name in compact},
         )
         lines.append(msgspec.json.encode(vector))
     return b"[\n" + b",\n".join(lines) + b"\n]\n"

@@ -37,6 +37,7 @@ def run_in(
 ) -> subprocess.CompletedProcess[str]:
     """Run `hydra-node` with its state in `home` and capture its output."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "COLUMNS": str(columns)}
+    environment["OCL_ICD_VENDORS"] = str(home / "no drivers")  # or `doctor` would compile kernels for this machine's
     environment.pop("HYDRA_PASSWORD_FILE", None)
     if password is not None:
         environment["HYDRA_PASSWORD"] = password

@@ -38,7 +38,7 @@ def run(
         hourly_fee: The lowest pay for an hour of computation. Default: 0.1 tokens.
         storage_fee: The lowest pay for a GB and 30 days. Default: 0.02 tokens.
         annual_return: The lowest yearly return on allocated stake, in percent.
-        device: For audits: "auto", "cpu", "cuda", "cuda:N" or "mps".
+        device: For audits: "cpu", "opencl:N", or "auto" for whichever is faster.
         ray: The address of a Ray cluster to score on, such as "auto".
         announce: Whether to publish the node's address on chain, if it is public or the chain is local.
         agent_class: A subclass that replaces the validator's conduct in each job.
@@ -46,7 +46,7 @@ def run(
     extras.require(extras.Extra.VALIDATOR)  # not at the first job, when stake is allocated
     session = client.session
     node = Node(session)
-    device = _resolve(device)
+    device = _checked(device)
     chain = session.connect(signing=True, daemon=True)
 
     def wei(amount: Amount) -> int | None:
@@ -79,7 +79,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
 
     async def check(report: Listener) -> ResultChecked:
         async with Node(client.session).ephemeral(chain) as host:
-            event, opinion = await validator.verify(Services.create(host, chain, report, _resolve(device)), job)
+            event, opinion = await validator.verify(Services.create(host, chain, report, _checked(device)), job)
         hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
         checked = ResultChecked(
             f"the result of round {event.round} {opinion.value}{hint}",
@@ -97,10 +97,11 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     return client.session.run(check)
 
 
-def _resolve(device: str) -> str:
-    """Return the device to audit on. The CPU is tested with the first job, so that an idle validator stays small."""
+def _checked(device: str) -> str:
+    """Return the name if it is valid. The CPU is tested with the first job, so that an idle validator stays small."""
     if device == "cpu":
         return device
-    from hydra_node.compute.exact.self_test import choose_device
+    from hydra_node.compute.exact import devices
 
-    return choose_device(device)
+    devices.require(device)
+    return device

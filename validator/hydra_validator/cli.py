@@ -28,7 +28,7 @@ from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator import api
 
-DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: auto, cpu, cuda, cuda:N or mps.")]
+DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: cpu, opencl:N or auto.")]
 
 app = entry.program()
 

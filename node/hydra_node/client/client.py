@@ -279,14 +279,14 @@ class Client:
             threads: CPU threads that compute.
             cpu_limit: The highest fraction of the time to compute.
             memory_limit: In MB. Default: none.
-            device: "auto", "cpu", "cuda", "cuda:N" or "mps".
+            device: "cpu", "opencl:N" for a GPU that `diagnose` lists, or "auto" for whichever is faster.
             hours: Train only during these, such as "22:00-07:30".
             on_battery: Whether to train on battery power.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
         """
         from hydra_node.client import training
         from hydra_node.compute.engine.workload import WorkerOptions
-        from hydra_node.compute.exact.self_test import choose_device
+        from hydra_node.compute.exact import devices
         from hydra_node.roles.trainer.options import Availability, TimeRange, TrainerOptions
 
         require_type("job", job, int | None)
@@ -294,10 +294,9 @@ class Client:
             raise InvalidOptionError(
                 "invalid CPU limits", expected="at least 1 thread, and a cpu_limit above 0, up to 1"
             )
+        devices.require(device)
         memory_bytes = None if memory_limit is None else int(memory_limit * 1e6)
-        worker = WorkerOptions(
-            cpu_limit=cpu_limit, device=choose_device(device), memory_limit=memory_bytes, threads=threads
-        )
+        worker = WorkerOptions(cpu_limit=cpu_limit, device=device, memory_limit=memory_bytes, threads=threads)
         availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
         folder = Node(self.session).folder / "training"
         options = TrainerOptions(folder, job, worker=worker, availability=availability, follow=follow)

@@ -19,7 +19,7 @@ from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.client.session import Session
-from hydra_node.compute.exact import graph, self_test
+from hydra_node.compute.exact import devices, graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.address import PeerAddress
@@ -28,6 +28,7 @@ from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import DialBackResult, PeerNode, PeerOptions
 from hydra_node.protocol.jobs import rendezvous
+from hydra_node.system import extras
 
 MIN_FREE_BYTES = 2 * 10**9
 MAX_CLOCK_SKEW = 120
@@ -57,6 +58,7 @@ def diagnose(session: Session) -> list[Finding]:
     findings = [
         run_check("disk", lambda: check_disk(config.data_dir or config.home)),
         run_check("arithmetic", check_arithmetic),
+        *check_devices(),
         run_check("keys", lambda: check_keys(session.keystore)),
     ]
     peers = session.bootstrap()
@@ -96,7 +98,27 @@ def check_disk(folder: Path) -> str:
 def check_arithmetic() -> str:
     """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
     self_test.check("cpu")
-    return f"the CPU passes the self-test of version {graph.VERSION}"
+    return f"the CPU passes the self-test of version {graph.VERSION}; {_format_speed(devices.speed('cpu'))} per thread"
+
+
+def check_devices() -> list[Finding]:
+    """List each OpenCL device with its driver, verdict and speed. None is a problem, since the CPU can do all work."""
+    if not extras.installed(extras.Extra.GPU):
+        return [Finding("opencl", 'not checked; to use a GPU, run in the Hydra checkout: pip install ".[gpu]"')]
+    try:
+        verdicts = devices.survey()
+    except HydraError as error:
+        return [Finding("opencl", str(error))]
+    findings = []
+    for verdict in verdicts:
+        passed = f"passes the self-test; {_format_speed(verdict.speed)}"
+        outcome = f"will not be used: {verdict.fault}" if verdict.fault else passed
+        findings.append(Finding(verdict.device, f"{verdict.description} {outcome}"))
+    return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
+
+
+def _format_speed(multiply_adds: float) -> str:
+    return f"{multiply_adds / 1e9:,.1f} billion multiply-adds/s"
 
 
 def check_kubo(api: str) -> str:

@@ -96,5 +96,5 @@ def _require_one_process() -> None:
         raise InvalidOptionError(
             f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
             expected="one process per wallet",
-            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device cuda:N",
+            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device opencl:N",
         )

@@ -8,7 +8,7 @@ import torch
 from blake3 import blake3
 from torch import nn
 
-from hydra_node.compute.exact import execution, self_test, tracing
+from hydra_node.compute.exact import devices, execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
@@ -90,7 +90,7 @@ class ExactTrainer:
             steps: The length of the schedule.
             max_grad_norm: The limit on each gradient's L2 norm; 0 disables it.
             seed: Determines the dropout masks.
-            device: "cpu", or a GPU on which to run the reference implementation.
+            device: "cpu", "auto" or "opencl:N". The module stays on the CPU in any case.
             threads: The CPU threads to use; by default as many as torch does.
 
         Raises:
@@ -110,7 +110,7 @@ class ExactTrainer:
         refuse_gradient_hooks(module)
         threads = threads or torch.get_num_threads()
         _, frozen = tracing.state(module)
-        executor = execution.executor(frozen, self_test.choose_device(device), threads)
+        executor = devices.tested_executor(frozen, device, threads)
         parameters = np.empty(sum(each.numel() for each in trainable.values()), np.float32)
         views = unflatten(parameters, {name: tuple(each.shape) for name, each in trainable.items()})
         for name, parameter in trainable.items():

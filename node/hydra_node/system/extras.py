@@ -27,7 +27,7 @@ MODULES = {
     Extra.SPONSOR: (*_MODELS, "datasets", "peft"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),
     Extra.DEVNET: ("eth",),
-    Extra.GPU: ("torch",),
+    Extra.GPU: ("pyopencl",),
 }
 """The top-level modules that each extra adds."""
 

@@ -52,6 +52,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
     assert [item["check"] for item in items(done.stdout)] == [
         "disk",
         "arithmetic",
+        "opencl",
         "keys",
         "chain",
         "history",

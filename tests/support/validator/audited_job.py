@@ -23,6 +23,7 @@ from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
@@ -110,10 +111,10 @@ class AuditedJob:
         agent.start(self.host, work)
         return agent
 
-    async def train(self, name: str, adversary: Adversary | None = None) -> Agent:
+    async def train(self, name: str, adversary: Adversary | None = None, device: str = "cpu") -> Agent:
         """Start a trainer, and wait until it has joined."""
         agent, client = self._agent(name), self.client(name)
-        options = TrainerOptions(agent.folder, self.job.job_id, STAKE)
+        options = TrainerOptions(agent.folder, self.job.job_id, STAKE, worker=WorkerOptions(device=device))
         if adversary is not None:
             options = replace(options, workload=partial(CheatingWorkload, adversary))
 

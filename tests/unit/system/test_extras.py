@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact import devices
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.system import extras
@@ -78,8 +78,8 @@ def test_a_validator_stops_before_it_touches_the_chain(monkeypatch: pytest.Monke
         api.run(client=None, stake="400")
 
 
-@pytest.mark.parametrize("device", ["auto", "cuda"])
-def test_a_gpu_needs_torch(monkeypatch: pytest.MonkeyPatch, device: str) -> None:
-    monkeypatch.setitem(sys.modules, "torch", None)
+@pytest.mark.parametrize("device", ["auto", "opencl:0"])
+def test_a_gpu_needs_pyopencl(monkeypatch: pytest.MonkeyPatch, device: str) -> None:
+    monkeypatch.setitem(sys.modules, "pyopencl", None)
     with pytest.raises(HydraError, match=r"\[gpu\]"):
-        self_test.choose_device(device)
+        devices.require(device)

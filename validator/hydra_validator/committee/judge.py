@@ -81,7 +81,7 @@ class ProposedResult:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What the judges of one validator share. `device` is a torch device and `cluster` a Ray address."""
+    """What the judges of one validator share. `device` is where audits run, and `cluster` a Ray address."""
 
     watch: Watch
     host: Host

@@ -17,6 +17,7 @@ def doctor(
     """Diagnose setup problems.
 
     Checks disk space, arithmetic, wallets, chain, clock, balances, ports and peers. Exits with status 1 if any fails.
+    Lists each GPU with its driver, verdict and speed.
 
     Example: hydra-node doctor --listen 0.0.0.0:4001
     """

@@ -19,7 +19,9 @@ def stake_and_train(
         float, typer.Option(min=0.01, max=1.0, help="Maximum fraction of time spent computing.")
     ] = 1.0,
     memory_limit: Annotated[float | None, typer.Option(min=1, help="Memory limit in MB. Default: unlimited.")] = None,
-    device: Annotated[str, typer.Option(help="Compute device: auto, cpu, cuda, cuda:N or mps.")] = "cpu",
+    device: Annotated[
+        str, typer.Option(help="Compute device: cpu, opencl:N (see doctor), or auto for the faster.")
+    ] = "cpu",
     hours: Annotated[str, typer.Option(help="Train only during these hours, such as 22:00-07:30.")] = "",
     on_battery: Annotated[bool, typer.Option("--on-battery/--not-on-battery", help="Train on battery power.")] = False,
     *,

@@ -10,7 +10,7 @@ from blake3 import blake3
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.program import MicroBatch, Program
-from hydra_node.compute.exact import execution, self_test
+from hydra_node.compute.exact import devices, execution
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.optim.optimizers import Vector, canonicalize
@@ -58,17 +58,13 @@ class FlatModel:
         program: The job's program.
         parameters: The current trainable weights, of shape (size,). They may be changed in place.
         size: The number of trainable parameters.
-        device: Where the graphs run.
         threads: The CPU threads that a computation uses. Like the device, it never changes a result.
     """
 
-    def __init__(
-        self, program: Program, parameters: Vector, executor: execution.Executor, device: str, threads: int
-    ) -> None:
+    def __init__(self, program: Program, parameters: Vector, executor: execution.Executor, threads: int) -> None:
         self.program = program
         self.parameters = parameters
         self.size = len(parameters)
-        self.device = device
         self.threads = threads
         self._executor = executor
         self._state = program.unflatten(parameters, "state/")
@@ -79,17 +75,21 @@ class FlatModel:
 
         Args:
             program: The job's program.
-            device: "cpu", "auto" or a GPU. A GPU that fails the self-test is replaced by the CPU.
+            device: "cpu", "auto" or "opencl:N". The CPU takes over from a device that fails; see `exact.devices`.
             threads: The CPU threads to use.
 
         Raises:
             SelfTestError: This machine's arithmetic is wrong.
             HydraError: The weights do not match the graphs.
         """
-        device = self_test.choose_device(device)
         cache_weights = program.manifest.cache_weights
-        executor = execution.executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
-        return cls(program, program.read_parameters(), executor, device, threads)
+        executor = devices.tested_executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
+        return cls(program, program.read_parameters(), executor, threads)
+
+    @property
+    def device(self) -> str:
+        """Where the graphs run at present."""
+        return self._executor.device
 
     def vector(self) -> Vector:
         """Return a copy of the trainable parameters."""

@@ -72,7 +72,7 @@ class WorkerOptions:
 
     Attributes:
         cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by sleeping after each computation.
-        device: Where gradients are computed: "cpu", "auto" or a GPU.
+        device: Where gradients are computed: "cpu", "auto" or "opencl:N".
         memory_limit: Maximum resident memory of the process in bytes; a job that needs more is refused.
         threads: CPU threads that compute gradients and optimizer steps.
         remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.

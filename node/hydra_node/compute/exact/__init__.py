@@ -1,6 +1,6 @@
 """Arithmetic that gives the same bits on every machine, as specified in docs/reference/arithmetic.md.
 
 `tracing` turns a torch module into a `graph`, through `symbolic`, `lowering` and `builder`. `execution` runs a graph,
-either with the `reference` or with the `fused` kernels. Nothing else of Hydra is imported but `errors` and `system`.
-Start reading at `graph`, then `reference`.
+with the `reference`, the `fused` kernels or `opencl`, and `devices` decides which may be trusted. Nothing else of Hydra
+is imported but `errors` and `system`. Start reading at `graph`, then `reference`.
 """

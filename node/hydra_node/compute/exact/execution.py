@@ -10,14 +10,25 @@ from hydra_node.compute.exact.graph import Array, DType, Graph, TensorType
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
 from hydra_node.errors import HydraError
 
+CPU = "cpu"
+"""The device name that selects the fused kernels."""
 REFERENCE = "reference"
-"""The device name that selects the reference implementation on the CPU."""
+"""The device name that selects the reference implementation, which runs on the CPU too."""
+
+
+class DeviceError(HydraError):
+    """An OpenCL device cannot do the work. The totals are as they were, so the CPU can do it instead."""
 
 
 class Executor(abc.ABC):
-    """Runs the graphs of one model. It is not thread-safe. Create it with `executor`."""
+    """Runs the graphs of one model. It is not thread-safe. Create it with `executor`.
 
-    def __init__(self, frozen: Mapping[str, Frozen]) -> None:
+    Attributes:
+        device: The name of the device on which the next graph will run.
+    """
+
+    def __init__(self, frozen: Mapping[str, Frozen], device: str) -> None:
+        self.device = device
         self._frozen = frozen
 
     def accumulate(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
@@ -31,6 +42,7 @@ class Executor(abc.ABC):
         Raises:
             HydraError: An array is missing or read-only, or has the wrong type or shape.
             HydraError: A library has changed how this thread rounds.
+            DeviceError: An OpenCL device has failed.
         """
         arrays: dict[str, Frozen] = {**inputs, **self._frozen}
         _check_arrays(graph.inputs, arrays)
@@ -73,25 +85,32 @@ def _check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Frozen])
 
 
 def executor(
-    frozen: Mapping[str, Frozen], device: str = "cpu", threads: int = 1, *, cache_weights: bool = True
+    frozen: Mapping[str, Frozen], device: str = CPU, threads: int = 1, *, cache_weights: bool = True
 ) -> Executor:
-    """Create an executor.
+    """Create an executor, and trust its device. `devices.tested_executor` does not.
 
     Args:
         frozen: The inputs that never change.
-        device: "cpu" for the fused kernels. A torch GPU, or `REFERENCE`, for the reference implementation.
+        device: `CPU`, `REFERENCE`, or an OpenCL device such as "opencl:0".
         threads: The number of threads that the fused kernels use.
-        cache_weights: Whether to keep the frozen operands of products in quantized form, which takes about 4 bytes
-            for each element. Otherwise they are quantized for each product, which takes longer.
+        cache_weights: Whether they keep the frozen operands of products in quantized form, which takes about 4 bytes
+            for each element. Otherwise those are quantized for each product, which takes longer.
+
+    Raises:
+        DeviceError: The OpenCL device does not exist, or cannot compile the kernels.
     """
-    # Each implementation needs one of Numba and torch, and importing either takes a second.
-    if device == "cpu":
+    # Each implementation needs one of Numba, torch and pyopencl, which are slow to import or optional.
+    if device == CPU:
         from hydra_node.compute.exact.fused.executor import FusedExecutor
 
         return FusedExecutor(frozen, threads, cache_weights)
-    from hydra_node.compute.exact.reference import ReferenceExecutor
+    if device == REFERENCE:
+        from hydra_node.compute.exact.reference import ReferenceExecutor
 
-    return ReferenceExecutor(frozen, "cpu" if device == REFERENCE else device)
+        return ReferenceExecutor(frozen, REFERENCE)
+    from hydra_node.compute.exact.opencl.executor import OpenCLExecutor
+
+    return OpenCLExecutor.on(device, frozen)
 
 
 def memory_bytes(

@@ -1,11 +1,8 @@
-"""The definition of every operator, in plain torch operators on any device.
+"""The definition of every operator, in plain torch operators on the CPU.
 
 Machines disagree about floating-point results for three reasons: they add in different orders, they fuse a
 multiplication with an addition, and their `exp` and `log` differ. Here each torch call either rounds once, as IEEE 754
 prescribes, or adds integers that float32 holds exactly, so that the order does not matter.
-
-No GPU has run this code. It avoids what is known to differ there: float64, division by a Python number, `alpha=`,
-atomic additions to one address, and the conversion of NaN to an integer.
 """
 
 import math
@@ -18,7 +15,7 @@ from torch import Tensor
 from hydra_node.compute.exact import constants as c
 from hydra_node.compute.exact.execution import Executor
 from hydra_node.compute.exact.graph import Array, DType, Graph, Node, Operator, View
-from hydra_node.compute.exact.weights import CompactWeight, Frozen, widen
+from hydra_node.compute.exact.weights import Frozen, widen
 
 _DTYPES = {DType.FLOAT: torch.float32, DType.INT: torch.int32}
 _SLICE = 32  # BLOCK * LEVELS * (LEVELS + 1) / _SLICE stays below 2^24, the limit of float32's integers
@@ -45,8 +42,8 @@ def divide(left: Tensor, right: Tensor) -> Tensor:
 def sqrt(values: Tensor) -> Tensor:
     """Return correctly rounded square roots. NumPy guarantees them, and torch's vector libraries do not."""
     with np.errstate(invalid="ignore"):
-        roots = np.asarray(np.sqrt(values.cpu().numpy()))
-    return torch.from_numpy(roots).to(values.device)
+        roots = np.asarray(np.sqrt(values.numpy()))
+    return torch.from_numpy(roots)
 
 
 def to_int(values: Tensor) -> Tensor:
@@ -200,12 +197,7 @@ _FUNCTIONS: dict[Operator, Callable[..., Tensor]] = {
 
 
 class ReferenceExecutor(Executor):
-    """Runs a graph node by node on a torch device."""
-
-    def __init__(self, frozen: Mapping[str, Frozen], device: str) -> None:
-        super().__init__(frozen)
-        self._device = torch.device(device)
-        self._resident: dict[str, Tensor] = {}
+    """Runs a graph node by node."""
 
     def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
         last_reader = {view.node: index for index, node in enumerate(graph.nodes) for view in node.operands}
@@ -214,13 +206,11 @@ class ReferenceExecutor(Executor):
 
         def read(view: View) -> Tensor:
             source = graph.nodes[view.node]
-            if source.operator is Operator.INPUT:
-                elements = self._upload(source.name, arrays[source.name])
-            else:
-                elements = results[view.node]
+            is_input = source.operator is Operator.INPUT
+            elements = _as_tensor(arrays[source.name]) if is_input else results[view.node]
             return elements.as_strided(view.shape, view.strides, int(elements.storage_offset()) + view.offset)
 
-        with torch.no_grad(), torch.autocast(self._device.type, enabled=False):
+        with torch.no_grad(), torch.autocast("cpu", enabled=False):
             for index, node in enumerate(graph.nodes):
                 if node.operator is not Operator.INPUT:
                     operands = [read(view) for view in node.operands]
@@ -230,27 +220,22 @@ class ReferenceExecutor(Executor):
                         results.pop(source, None)
             for name, view in graph.outputs.items():
                 total = torch.from_numpy(totals[name])
-                total.add_(read(view).cpu())
+                total.add_(read(view))
                 total.view(torch.int32).masked_fill_(total.isnan(), c.NAN_BITS)
 
     def _compute(self, node: Node, operands: Sequence[Tensor]) -> Tensor:
         match node.operator:
             case Operator.CONSTANT:
-                return torch.tensor(node.value, dtype=torch.int32, device=self._device).view(_DTYPES[node.dtype])
+                return torch.tensor(node.value, dtype=torch.int32, device="cpu").view(_DTYPES[node.dtype])
             case Operator.RANGE:
-                return torch.arange(node.size, dtype=torch.int32, device=self._device)
+                return torch.arange(node.size, dtype=torch.int32, device="cpu")
             case Operator.CONCAT:
                 return torch.cat(list(operands), node.value)
             case Operator.SCATTER_ADD:
                 return scatter_add(operands[0], operands[1], node.shape[0])
         return _FUNCTIONS[node.operator](*operands)
 
-    def _upload(self, name: str, array: Frozen) -> Tensor:
-        if isinstance(array, CompactWeight):  # for each reader anew, because all weights may not fit as float32
-            return torch.from_numpy(widen(array)).to(self._device)
-        if name in self._resident:
-            return self._resident[name]
-        tensor = torch.from_numpy(np.require(array, requirements="W")).to(self._device)
-        if name in self._frozen:
-            self._resident[name] = tensor
-        return tensor
+
+def _as_tensor(array: Frozen) -> Tensor:
+    """Convert an input for one reader, because all weights may not fit in memory as float32."""
+    return torch.from_numpy(np.require(widen(array), requirements="W"))

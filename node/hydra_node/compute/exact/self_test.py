@@ -1,32 +1,29 @@
 """Check that a device reproduces known results, before anything depends on it.
 
-`vectors.json` holds graphs, their inputs, and the digests of their outputs. They use every operator, with the values on
-which processors and libraries are known to disagree. `python -m scripts.exact_vectors` writes the file.
+`vectors.json` holds graphs, their inputs, and the digests of their outputs. They use every operator and encoding,
+with the values on which processors and libraries are known to disagree.
+`python -m scripts.exact_vectors` writes the file.
 """
 
 import base64
 import functools
-import logging
-import re
 from importlib import resources
 
 import msgspec
 import numpy as np
 from blake3 import blake3
 
-from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.execution import CPU, executor
 from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.weights import Encoding, encode
 from hydra_node.errors import HydraError
-from hydra_node.system import extras
-
-logger = logging.getLogger(__name__)
 
 
 class SelfTestError(HydraError):
     """A device does not compute what every other machine computes."""
 
 
-class KnownResult(msgspec.Struct):
+class KnownResult(msgspec.Struct, omit_defaults=True):
     """One known result.
 
     Attributes:
@@ -34,12 +31,14 @@ class KnownResult(msgspec.Struct):
         graph: The output of `Graph.to_bytes`.
         inputs: The little-endian bytes of each input, in base64.
         digests: The BLAKE3 hash of each output's bytes, in hexadecimal.
+        encodings: The inputs that are stored as compact weights, which changes none of their elements.
     """
 
     name: str
     graph: msgspec.Raw
     inputs: dict[str, str]
     digests: dict[str, str]
+    encodings: dict[str, Encoding] = {}
 
 
 def digest(array: Array) -> str:
@@ -54,11 +53,12 @@ def vectors() -> list[KnownResult]:
 
 
 @functools.cache
-def check(device: str = "cpu") -> None:
+def check(device: str = CPU) -> None:
     """Run the known graphs on a device, once in each process.
 
     Raises:
         SelfTestError: A result differs.
+        DeviceError: An OpenCL device fails.
     """
     for vector in vectors():
         graph = Graph.from_bytes(bytes(vector.graph))
@@ -66,46 +66,11 @@ def check(device: str = "cpu") -> None:
             name: np.frombuffer(base64.b64decode(vector.inputs[name]), dtype.value).reshape(shape)
             for name, (dtype, shape) in graph.inputs.items()
         }
-        for name, output in executor({}, device).run(graph, inputs).items():
+        frozen = {name: encode(inputs[name], encoding) for name, encoding in vector.encodings.items()}
+        for name, output in executor(frozen, device).run(graph, inputs).items():
             if digest(output) != vector.digests[name]:
                 raise SelfTestError(
                     f"the device {device} fails the arithmetic self-test ({vector.name}: {name})",
                     expected="the bits that every other machine computes",
                     remedy="do not stake with this machine; test its memory, and undo any overclocking",
                 )
-
-
-def choose_device(requested: str) -> str:
-    """Return the device to compute on: the requested one if it passes the self-test, and otherwise the CPU.
-
-    Args:
-        requested: "cpu", a torch GPU such as "cuda:0" or "mps", or "auto" for a GPU if there is one.
-
-    Raises:
-        HydraError: The name is mistyped.
-        SelfTestError: The CPU fails too.
-        HydraError: Another device than the CPU is requested, and torch is not installed.
-    """
-    if not re.fullmatch(rf"auto|cpu|{REFERENCE}|(cuda|mps|xpu)(:[0-9]+)?", requested):
-        raise HydraError(f"device {requested!r} is not available", expected="auto, cpu, cuda, cuda:N or mps")
-    if requested != "cpu":
-        extras.require(extras.Extra.GPU)
-    device = _find_gpu() if requested == "auto" else requested
-    if device != "cpu":
-        try:
-            check(device)
-        # torch reports a missing backend, driver or operator with any of the built-in classes.
-        except (SelfTestError, RuntimeError, AssertionError, ImportError, TypeError) as error:
-            logger.warning("computing on the CPU, because %s cannot be used: %s", device, error)
-        else:
-            return device
-    check("cpu")
-    return "cpu"
-
-
-def _find_gpu() -> str:
-    import torch
-
-    if torch.cuda.is_available():
-        return "cuda"
-    return "mps" if torch.backends.mps.is_available() else "cpu"

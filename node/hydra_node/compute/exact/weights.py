@@ -99,6 +99,13 @@ def encoding_of(weight: Frozen) -> Encoding:
     return weight.encoding if isinstance(weight, CompactWeight) else Encoding.FLOAT32
 
 
+def codes_and_scales(weight: Frozen) -> tuple[Array, Array]:
+    """Return the arrays that kernels read. A plain array stands in for its own scales, which nothing reads."""
+    if isinstance(weight, CompactWeight):
+        return weight.codes, weight.scales
+    return weight, weight
+
+
 def compact_encodings(frozen: Mapping[str, Frozen]) -> dict[str, Encoding]:
     """Return the encodings of those weights that are stored in fewer than 32 bits, by name."""
     return {name: weight.encoding for name, weight in frozen.items() if isinstance(weight, CompactWeight)}

@@ -22,7 +22,6 @@ from hydra_node.compute.engine.model import (
 )
 from hydra_node.compute.engine.serialization import save
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
-from hydra_node.compute.exact.execution import executor
 from hydra_node.errors import HydraError
 from tests.support.training.digits import digits_samples, digits_spec, labeled
 from tests.support.training.programs import (
@@ -75,7 +74,7 @@ def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -
     program = digits_program(dropout=0.3)
     samples = DATA.draw_first(program.spec, 70)
     model = FlatModel.of(program)
-    reference = FlatModel(program, model.vector(), executor(program.read_frozen(), "reference"), "reference", 1)
+    reference = FlatModel.of(program, "reference")
     results = [
         model.gradient(samples),
         FlatModel.of(program, threads=3).gradient(samples),

@@ -3,10 +3,11 @@
 import pytest
 import torch
 
-from hydra_node.compute.exact import reference, self_test
+from hydra_node.compute.exact import devices, reference, self_test
 from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import machine
 from hydra_node.compute.exact.graph import Graph, Operator
+from hydra_node.compute.exact.weights import Encoding
 
 
 @pytest.fixture(autouse=True)
@@ -18,12 +19,14 @@ def forget_results():
 
 @pytest.mark.parametrize("device", ["cpu", REFERENCE])
 def test_both_implementations_reproduce_the_committed_vectors(device):
-    assert self_test.choose_device(device) == device
+    self_test.check(device)
 
 
-def test_the_vectors_use_every_operator():
+def test_the_vectors_use_every_operator_and_encoding():
     graphs = [Graph.from_bytes(bytes(vector.graph)) for vector in self_test.vectors()]
     assert {node.operator for graph in graphs for node in graph.nodes} == set(Operator)
+    encodings = {encoding for vector in self_test.vectors() for encoding in vector.encodings.values()}
+    assert encodings == set(Encoding) - {Encoding.FLOAT32}
 
 
 @pytest.mark.parametrize(
@@ -36,18 +39,13 @@ def test_the_vectors_use_every_operator():
         (Operator.MATMUL, lambda left, right: left @ right.mT),
     ],
 )
-def test_a_faulty_device_is_replaced_by_the_cpu(monkeypatch, caplog, operator, fault):
+def test_a_fault_is_noticed(monkeypatch, operator, fault):
     monkeypatch.setitem(reference._FUNCTIONS, operator, fault)
-    assert self_test.choose_device(REFERENCE) == "cpu"
-    assert "fails the arithmetic self-test" in caplog.text
-
-
-def test_a_missing_gpu_is_replaced_by_the_cpu(caplog):
-    assert self_test.choose_device("cuda:99") == "cpu"
-    assert "cuda:99 cannot be used" in caplog.text
+    with pytest.raises(self_test.SelfTestError, match="fails the arithmetic self-test"):
+        self_test.check(REFERENCE)
 
 
 def test_a_faulty_cpu_declines(monkeypatch):
     monkeypatch.setattr(machine, "run", lambda *_: None)
     with pytest.raises(self_test.SelfTestError, match="do not stake"):
-        self_test.choose_device("cpu")
+        devices.tested_executor({})

@@ -1,6 +1,7 @@
-"""The fast executor for CPUs. It must give the bits of `reference`, and the tests check that it does.
+"""The planner of all fast executors, and the one for CPUs. It must give the bits of `reference`, as the tests check.
 
-`planner` translates a graph into a list of `instructions` with fixed addresses, and `machine` runs that list in
-compiled code on any number of threads. Its inner loops, in `kernels`, are written with the vectors of `simd`.
-The package imports Numba, but never torch. Start reading at `instructions`.
+`planner` translates a graph into `instructions` with fixed addresses, and `functions` defines their elementwise
+operations. Those parts serve every target, and need only NumPy. For a CPU, `words` encodes the instructions, and
+`machine` runs them in code that Numba compiles, on any number of threads. Its inner loops, in `kernels`, are written
+with the vectors of `simd`. The package never imports torch. Start reading at `instructions`.
 """

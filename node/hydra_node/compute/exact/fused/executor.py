@@ -5,12 +5,20 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from hydra_node.compute.exact.execution import Executor
-from hydra_node.compute.exact.fused import machine, planner
-from hydra_node.compute.exact.fused.instructions import ENCODINGS, REGISTERS, SCRATCH_BYTES, VECTOR_BYTES
-from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Place, Scales, Slot, Total
+from hydra_node.compute.exact.execution import CPU, Executor
+from hydra_node.compute.exact.fused import machine, planner, words
+from hydra_node.compute.exact.fused.instructions import (
+    ENCODINGS,
+    REGISTERS,
+    VECTOR_BYTES,
+    Elements,
+    Pack,
+    Place,
+    Storage,
+)
+from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.weights import CompactWeight, Frozen, compact_encodings, encoding_of, widen
+from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_encodings, encoding_of, widen
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
 
@@ -19,7 +27,7 @@ class FusedExecutor(Executor):
     """Runs graphs in compiled code. It keeps the largest arena that it has needed, and the derived weights."""
 
     def __init__(self, frozen: Mapping[str, Frozen], threads: int, cache_weights: bool) -> None:
-        super().__init__(frozen)
+        super().__init__(frozen, CPU)
         self._threads = threads
         self._cache_weights = cache_weights
         self._arena = _allocate(0)
@@ -37,9 +45,9 @@ class FusedExecutor(Executor):
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:
             case Input():
-                return _codes_and_scales(arrays[slot.name])[0]
+                return codes_and_scales(arrays[slot.name])[0]
             case Scales():
-                return _codes_and_scales(arrays[slot.name])[1]
+                return codes_and_scales(arrays[slot.name])[1]
             case Total():
                 return totals[slot.name]
         if slot not in self._derived:
@@ -48,17 +56,12 @@ class FusedExecutor(Executor):
         return self._derived[slot]
 
 
-def _codes_and_scales(weight: Frozen) -> tuple[Array, Array]:
-    if isinstance(weight, CompactWeight):
-        return weight.codes, weight.scales
-    return weight, weight  # it has no scales, so nothing reads the second
-
-
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:
     packed = _allocate(slot.nbytes)
-    storage = (ENCODINGS.index(encoding_of(weight)), 1)
-    code = planner.pack_instruction(slot.view, Place(0, 4 * slot.view.offset), Place(2, 0), storage)
-    _run(np.array(code, np.int64), 1, [*_codes_and_scales(weight), packed], threads=1)
+    storage = Storage(ENCODINGS.index(encoding_of(weight)), scales=1)
+    matrix = Elements(Place(0, 4 * slot.view.offset), slot.view, storage)
+    code = words.encode(Pack(matrix, Place(2, 0)))
+    _run(np.array(code, np.int64), 1, [*codes_and_scales(weight), packed], threads=1)
     return packed
 
 
@@ -75,7 +78,7 @@ def _run(code: Array, instructions: int, buffers: Sequence[Array], threads: int)
     def take_part() -> None:
         # Each thread refers to `buffers` itself, so that they outlive it even if the caller is interrupted.
         slots = np.array([buffer.ctypes.data for buffer in buffers], np.int64)
-        scratch = _allocate(SCRATCH_BYTES)
+        scratch = _allocate(words.SCRATCH_BYTES)
         machine.run(code, slots, counters, scratch.ctypes.data, np.zeros((REGISTERS, 2), np.int64))
 
     helpers = [threading.Thread(target=take_part, name="exact") for _ in range(threads - 1)]

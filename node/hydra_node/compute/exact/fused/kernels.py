@@ -5,16 +5,26 @@ column `k` of 16 rows, so that sums and maxima along a row need no operation acr
 """
 
 import math
-import operator
-from collections.abc import Callable, Sequence
-
-import numpy as np
+from collections.abc import Sequence
 
 from hydra_node.compute.exact import constants as c
+from hydra_node.compute.exact.fused.functions import (
+    MIN_PEAK_BITS,
+    evaluate,
+    from_bfloat16,
+    from_float16,
+    gain_of,
+    maximum,
+    minimum,
+    operand_types,
+    quantize_pair,
+    scale_of,
+)
 from hydra_node.compute.exact.fused.instructions import (
     CANONICALIZE,
     ENCODINGS,
     LANES,
+    OPCODES,
     OPERATIONS,
     PACKED_BLOCK_BYTES,
     PLAIN,
@@ -22,13 +32,10 @@ from hydra_node.compute.exact.fused.instructions import (
 )
 from hydra_node.compute.exact.fused.simd import (
     BYTES,
-    DOUBLES,
     FLOATS,
     FOUR_INTS,
     INTS,
-    LONGS,
     SHORTS,
-    Operand,
     Register,
     Variable,
     dot_pairs,
@@ -37,123 +44,20 @@ from hydra_node.compute.exact.fused.simd import (
     loop,
     switch,
 )
-from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
+from hydra_node.compute.exact.graph import DType, Operator
 from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
 
 _TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
-_INFINITY_BITS = 0x7F800000
-_ROUNDER = 1.5 * (1 << 23)  # adding it rounds a small float to an integer, which the low bits of the sum then hold
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
 _TILE_ROWS = 4  # their sums fill half of the registers of AVX2
 
 
-def _maximum(left: Register, right: Operand) -> Register:
-    is_larger = left > right
-    return (is_larger | left.is_nan() if left.is_float else is_larger).select(left, right)
-
-
-def _minimum(left: Register, right: Operand) -> Register:
-    is_smaller = left < right
-    return (is_smaller | left.is_nan() if left.is_float else is_smaller).select(left, right)
-
-
-def _clamp(values: Register, low: float, high: float) -> Register:
-    raised = (values < low).select(low, values)
-    return (raised > high).select(high, raised)
-
-
-def _divide(left: Register, right: Register) -> Register:
-    if left.is_float:
-        return left / right
-    is_zero = right.equals(0)
-    # float64 tells every quotient of two int32 from the next integer.
-    quotient = left.convert("sitofp", DOUBLES) / is_zero.select(1, right).convert("sitofp", DOUBLES)
-    return is_zero.select(0, quotient.apply("floor").convert("fptosi", LONGS).convert("trunc", INTS))
-
-
-def _to_int(values: Register) -> Register:
-    numbers = values.is_nan().select(0.0, values)
-    return _clamp(numbers, -float(2**31), c.MAX_INT_AS_FLOAT).convert("fptosi", INTS)
-
-
-def _polynomial(values: Register, coefficients: Sequence[float]) -> Register:
-    result = values.constant(coefficients[0])
-    for coefficient in coefficients[1:]:
-        result = result * values + coefficient
-    return result
-
-
-def _exp(values: Register) -> Register:
-    clamped = _clamp(values, c.EXP_MIN, c.EXP_MAX)
-    shifted = clamped * c.LOG2_E + _ROUNDER
-    exponent = shifted - _ROUNDER
-    remainder = clamped - exponent * c.LN2[0] - exponent * c.LN2[1]
-    power_of_two = ((shifted.convert("bitcast", INTS) + 127) << 23).convert("bitcast", FLOATS)
-    result = _polynomial(remainder, c.EXP_SERIES) * power_of_two
-    result = (values < c.EXP_MIN).select(0.0, result)
-    return (values > c.EXP_MAX).select(math.inf, result)
-
-
-def _log(values: Register) -> Register:
-    subnormal = values < c.MIN_NORMAL
-    normal = subnormal.select(values * float(1 << c.SUBNORMAL_SHIFT), values)
-    bits = normal.convert("bitcast", INTS) - c.SQRT_HALF_BITS
-    exponent = (bits >> 23).convert("sitofp", FLOATS) - subnormal.select(values.constant(c.SUBNORMAL_SHIFT), 0.0)
-    mantissa = ((bits & 0x7FFFFF) + c.SQRT_HALF_BITS).convert("bitcast", FLOATS)
-    ratio = (mantissa - 1) / (mantissa + 1)
-    result = _polynomial(ratio * ratio, c.LOG_SERIES) * ratio + exponent * c.LN2[1] + exponent * c.LN2[0]
-    result = values.equals(math.inf).select(math.inf, result)
-    result = values.equals(0).select(-math.inf, result)
-    return (values >= 0).select(result, math.nan)
-
-
-def _sine(values: Register, phase: float) -> Register:
-    half_turns = (values * c.INVERSE_PI + phase).apply("rint")
-    multiple = half_turns - phase
-    angle = values - multiple * c.PI[0] - multiple * c.PI[1] - multiple * c.PI[2]
-    angle = _clamp(angle, -c.MAX_ANGLE, c.MAX_ANGLE)
-    result = _polynomial(angle * angle, c.SIN_SERIES) * angle
-    turns = half_turns * 0.5
-    return turns.equals(turns.apply("floor")).select(result, result * -1.0)
-
-
-_FUNCTIONS: dict[Operator, Callable[..., Register]] = {
-    Operator.COPY: lambda values: values,
-    Operator.ADD: operator.add,
-    Operator.SUBTRACT: operator.sub,
-    Operator.MULTIPLY: operator.mul,
-    Operator.DIVIDE: _divide,
-    Operator.MAXIMUM: _maximum,
-    Operator.MINIMUM: _minimum,
-    Operator.LESS: lambda left, right: (left < right).convert("zext", INTS),
-    Operator.LESS_EQUAL: lambda left, right: (left <= right).convert("zext", INTS),
-    Operator.EQUAL: lambda left, right: left.equals(right).convert("zext", INTS),
-    Operator.WHERE: lambda condition, left, right: condition.equals(0).select(right, left),
-    Operator.SQRT: lambda values: values.apply("sqrt"),
-    Operator.EXP: _exp,
-    Operator.LOG: _log,
-    Operator.SIN: lambda values: _sine(values, 0.0),
-    Operator.COS: lambda values: _sine(values, 0.5),
-    Operator.FLOOR: lambda values: values.apply("floor"),
-    Operator.ROUND: lambda values: values.apply("rint"),
-    Operator.TO_FLOAT: lambda values: values.convert("sitofp", FLOATS),
-    Operator.TO_INT: _to_int,
-    Operator.AND: operator.and_,
-    Operator.OR: operator.or_,
-    Operator.XOR: operator.xor,
-    Operator.SHIFT_RIGHT: lambda values, count: values.shift_in_zeros(count & 31),
-}
-
-
 def _evaluate(opcode: int, addresses: Sequence[Register], position: Register) -> Register:
-    if opcode == CANONICALIZE:
-        return addresses[0].load(FLOATS).is_nan().select(c.NAN_BITS, addresses[0].load(INTS))
-    name, last = OPERATIONS[opcode]
-    if name is Operator.RANGE:
+    if opcode == OPCODES[Operator.RANGE, DType.INT]:
         return position.broadcast() + position.constant(list(range(LANES)), INTS)
-    dtypes = next(each for each in ELEMENTWISE[name] if each[-1] is last)
-    return _FUNCTIONS[name](*(address.load(_TYPES[dtype]) for address, dtype in zip(addresses, dtypes, strict=False)))
+    operands = zip(addresses, operand_types(opcode), strict=False)
+    return evaluate(opcode, [address.load(_TYPES[dtype]) for address, dtype in operands])
 
 
 @kernel
@@ -192,15 +96,6 @@ def fill_vectors(target: Register, source: Register, count: Register) -> None:
         (target + index * VECTOR_BYTES).store(repeated)
 
 
-def _from_float16(codes: Register) -> Register:
-    """Convert with integer operations, because not every processor has an instruction for it."""
-    magnitude = codes & 0x7FFF
-    # In float32's positions, the exponent is 112 too small. The multiplication also normalizes a subnormal number.
-    finite = ((magnitude << 13).convert("bitcast", FLOATS) * 2.0**112).convert("bitcast", INTS)
-    bits = (magnitude >= 0x7C00).select((magnitude << 13) | _INFINITY_BITS, finite)
-    return (bits | ((codes & 0x8000) << 16)).convert("bitcast", FLOATS)
-
-
 def _widen(encoding: Encoding, codes: Register, scales: Register, first: Register, lanes: int) -> Register:
     """Return the elements of a compact weight from `first` on. With one lane, nothing after that element is read."""
     is_int8 = encoding is Encoding.INT8
@@ -211,14 +106,14 @@ def _widen(encoding: Encoding, codes: Register, scales: Register, first: Registe
     else:
         numbers = address.load(vector.element).convert(extension, INTS.element).broadcast()
     if encoding is Encoding.BFLOAT16:
-        return (numbers << 16).convert("bitcast", FLOATS)
+        return from_bfloat16(numbers)
     if encoding is Encoding.FLOAT16:
-        return _from_float16(numbers)
+        return from_float16(numbers)
     # The lanes may reach into the next block, which has another scale.
     first_scale = (scales + (first >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
     last_scale = (scales + ((first + (lanes - 1)) >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
     positions = (first & (SCALE_BLOCK - 1)).broadcast() + first.constant(list(range(LANES)), INTS)
-    return numbers.convert("sitofp", FLOATS) * (positions < SCALE_BLOCK).select(first_scale, last_scale)
+    return numbers.to_float() * (positions < SCALE_BLOCK).select(first_scale, last_scale)
 
 
 @kernel
@@ -268,10 +163,10 @@ def fold(opcode: Register, total: Register, stage: Register, count: Register) ->
     """Combine `count` vectors from first to last, by addition or by `maximum`."""
     combining = [code for code, (name, _) in enumerate(OPERATIONS) if name in (Operator.ADD, Operator.MAXIMUM)]
     for case in switch(opcode, combining):
-        name, dtype = OPERATIONS[case]
+        _, dtype = OPERATIONS[case]
         result = Variable(stage.load(_TYPES[dtype]))
         with loop(count, start=1) as index:
-            result.set(_FUNCTIONS[name](result.get(), (stage + index * VECTOR_BYTES).load(_TYPES[dtype])))
+            result.set(evaluate(case, [result.get(), (stage + index * VECTOR_BYTES).load(_TYPES[dtype])]))
         total.store(result.get())
 
 
@@ -279,17 +174,15 @@ def fold(opcode: Register, total: Register, stage: Register, count: Register) ->
 def quantize(packed: Register, stage: Register, pairs: Register) -> None:
     """Write the scales and the integers of a staged block. The integers of a non-finite row are arbitrary."""
     # The bits of magnitudes are ordered like their values, with infinity and NaN on top.
-    peak_bits = Variable(stage.constant(int(np.float32(c.MIN_PEAK).view(np.int32)), INTS))
+    peak_bits = Variable(stage.constant(MIN_PEAK_BITS, INTS))
     with loop(pairs * 2) as index:
-        peak_bits.set(_maximum(peak_bits.get(), (stage + index * VECTOR_BYTES).load(INTS) & 0x7FFFFFFF))
-    peak = peak_bits.get().convert("bitcast", FLOATS)
-    packed.store((peak_bits.get() < _INFINITY_BITS).select(peak / c.LEVELS, math.nan))
-    gain = peak.constant(c.LEVELS) / peak
+        peak_bits.set(maximum(peak_bits.get(), (stage + index * VECTOR_BYTES).load(INTS) & 0x7FFFFFFF))
+    packed.store(scale_of(peak_bits.get()))
+    gain = gain_of(peak_bits.get())
     with loop(pairs) as index:
         even = stage + index * (2 * VECTOR_BYTES)
-        columns = even.load(FLOATS), (even + VECTOR_BYTES).load(FLOATS)
-        low, high = ((column * gain + _ROUNDER).convert("bitcast", INTS) for column in columns)
-        (packed + (index + 1) * VECTOR_BYTES).store((low & 0xFFFF) | (high << 16))
+        pair = quantize_pair(even.load(FLOATS), (even + VECTOR_BYTES).load(FLOATS), gain)
+        (packed + (index + 1) * VECTOR_BYTES).store(pair)
 
 
 @kernel
@@ -299,7 +192,7 @@ def multiply_panels(tile: Register, left: Register, right: Register, rows: Regis
         (tile + row * VECTOR_BYTES).store(tile.constant(0, FLOATS))
     block_pairs = c.BLOCK // 2
     with loop((pairs + (block_pairs - 1)) >> int(math.log2(block_pairs))) as block:
-        count = _minimum(pairs - block * block_pairs, block_pairs)
+        count = minimum(pairs - block * block_pairs, block_pairs)
         right_block = right + block * PACKED_BLOCK_BYTES
         with loop((rows + (_TILE_ROWS - 1)) >> int(math.log2(_TILE_ROWS))) as group:
             left_block = left + block * PACKED_BLOCK_BYTES + group * (4 * _TILE_ROWS)
@@ -312,5 +205,5 @@ def multiply_panels(tile: Register, left: Register, right: Register, rows: Regis
             for offset, dot in enumerate(dots):
                 total = tile + (group * _TILE_ROWS + offset) * VECTOR_BYTES
                 left_scale = (left_block + 4 * offset).load_repeated(FLOATS)
-                term = dot.get().convert("sitofp", FLOATS) * left_scale * right_block.load(FLOATS)
+                term = dot.get().to_float() * left_scale * right_block.load(FLOATS)
                 total.store(total.load(FLOATS) + term)

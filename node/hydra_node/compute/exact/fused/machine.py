@@ -1,4 +1,4 @@
-"""Run a plan in compiled code. See `instructions` for its format.
+"""Run a plan in compiled code. See `words` for its format.
 
 Every element of a result is computed by one unit of work, from start to finish. Which thread takes that unit therefore
 cannot change a bit. Nothing here checks bounds: the planner derives all addresses from a checked graph.
@@ -15,19 +15,9 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.exact.constants import BLOCK
 from hydra_node.compute.exact.fused import kernels
-from hydra_node.compute.exact.fused.instructions import (
-    CHUNK,
-    HEADER,
-    LANES,
-    NOWHERE,
-    PACKED_BLOCK_BYTES,
-    PLAIN,
-    REGISTER_BYTES,
-    VECTOR_BYTES,
-    Instruction,
-    MapStep,
-)
+from hydra_node.compute.exact.fused.instructions import LANES, NOWHERE, PACKED_BLOCK_BYTES, PLAIN, VECTOR_BYTES
 from hydra_node.compute.exact.fused.simd import fetch_and_add, floats_at, ints_at, read_atomically, yield_processor
+from hydra_node.compute.exact.fused.words import CHUNK, HEADER, REGISTER_BYTES, Kind, MapStep
 
 Words = NDArray[Any]
 _Function = TypeVar("_Function", bound=Callable[..., Any])
@@ -288,15 +278,15 @@ def _scatter_add(words: Words, slots: Words, unit: int, scratch: int) -> None:
 
 @_compiled
 def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, registers: Words) -> None:
-    if kind == Instruction.MAP:
+    if kind == Kind.MAP:
         _map(words, slots, unit, scratch, registers)
-    elif kind == Instruction.PACK:
+    elif kind == Kind.PACK:
         _pack(words, slots, unit, scratch)
-    elif kind == Instruction.MATMUL:
+    elif kind == Kind.MATMUL:
         _matmul(words, slots, unit, scratch)
-    elif kind == Instruction.REDUCE:
+    elif kind == Kind.REDUCE:
         _reduce(words, slots, unit, scratch)
-    elif kind == Instruction.GATHER:
+    elif kind == Kind.GATHER:
         _gather(words, slots, unit, scratch)
     else:
         _scatter_add(words, slots, unit, scratch)

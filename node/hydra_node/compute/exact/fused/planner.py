@@ -1,4 +1,4 @@
-"""Translate a graph into instructions for the machine.
+"""Translate a graph into instructions, for any target.
 
 Three things make the result faster than running node by node. Chains of elementwise nodes become one instruction, whose
 intermediate results never leave the cache. An operand of several matrix products is quantized once, and a frozen weight
@@ -8,38 +8,48 @@ Where memory is short, frozen weights are not kept in quantized form. Each produ
 strip of rows at a time, straight from the 16 or 8 bits in which it is stored.
 """
 
-import math
+import itertools
 import weakref
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
 
-from hydra_node.compute.exact.constants import BLOCK
-from hydra_node.compute.exact.fused import instructions
-from hydra_node.compute.exact.fused.arena import Arena
-from hydra_node.compute.exact.fused.instructions import ARENA, CHUNK, LANES, LITERALS, NOWHERE, Instruction, MapStep
+from hydra_node.compute.exact.fused import words
+from hydra_node.compute.exact.fused.arena import UNLIMITED, Arena
+from hydra_node.compute.exact.fused.instructions import (
+    ARENA,
+    CANONICALIZE,
+    ENCODINGS,
+    LANES,
+    LITERALS,
+    MAX_FUSED,
+    OPCODES,
+    REGISTERS,
+    Compute,
+    Elements,
+    Gather,
+    Instruction,
+    Load,
+    Map,
+    Matmul,
+    Pack,
+    Place,
+    Reduce,
+    ScatterAdd,
+    Step,
+    Storage,
+    Store,
+    packed_bytes,
+)
 from hydra_node.compute.exact.graph import ELEMENTWISE, Array, DType, Graph, Node, Operator, View, contiguous_strides
 from hydra_node.compute.exact.weights import Encoding
 
-_OPCODES = {operation: opcode for opcode, operation in enumerate(instructions.OPERATIONS)}
-_ELEMENTS_PER_CLAIM = 1 << 14  # some microseconds of work, against which claiming it costs little
-_PRODUCTS_PER_ELEMENT = 32
-_BAND_BYTES = 1 << 18
-_STRIP_BYTES = 1 << 22  # stays in the last-level cache between its quantization and its product
+_STRIP_BYTES = 1 << 22  # stays in a CPU's last-level cache between its quantization and its product
 _MIN_STRIP_PANELS = 16  # a narrower strip of a transposed weight would use only part of each cache line
-_COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
-_MAX_SCATTER_SHARES = 8
-
-
-class Place(NamedTuple):
-    """A position in memory: the index of an address that is known at run time, and an offset in bytes."""
-
-    slot: int
-    offset: int
 
 
 @dataclass(frozen=True)
@@ -90,23 +100,46 @@ DerivedWeight = PackedWeight | WidenedWeight
 Slot = Input | Scales | Total | DerivedWeight
 
 
-@dataclass(frozen=True)
-class ExecutionPlan:
-    """The instructions for one graph.
+class Target(NamedTuple):
+    """What a plan must respect.
 
     Attributes:
-        code: The instructions, as int64.
-        instructions: Their number.
+        cache_weights: Whether the frozen operands of products have slots in packed form.
+        strip_bytes: Otherwise, about how much of one is packed at a time.
+        segment_bytes: No result in the arena crosses a multiple of this, so that it may consist of several buffers.
+    """
+
+    cache_weights: bool
+    strip_bytes: int
+    segment_bytes: int = UNLIMITED
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The memory to which the instructions of one graph refer.
+
+    Attributes:
         literals: The content of the slot LITERALS.
         slots: The meaning of each slot after LITERALS.
         arena_bytes: The size of the slot ARENA.
     """
 
-    code: Array
-    instructions: int
     literals: Array
     slots: Sequence[Slot]
     arena_bytes: int
+
+
+@dataclass(frozen=True)
+class ExecutionPlan(Layout):
+    """The instructions of one graph for the machine, and their memory.
+
+    Attributes:
+        code: The instructions as int64 `words`, which take a fraction of the memory of their objects.
+        instructions: Their number.
+    """
+
+    code: Array
+    instructions: int
 
 
 class _Weights(NamedTuple):
@@ -126,44 +159,38 @@ def plan(
     *,
     cache_weights: bool = True,
 ) -> ExecutionPlan:
-    """Return the plan of a graph, which is cached while the graph exists. See `execution.memory_bytes`."""
+    """Return a graph's plan for a CPU, which is cached while the graph exists. See `execution.memory_bytes`."""
     encodings = encodings or {}
     frozen = {name: encodings.get(name, Encoding.FLOAT32) for name in graph.inputs if name in frozen_names}
     key = _Weights(frozenset(frozen.items()), cache_weights)
     known = _plans.setdefault(graph, {})
     if key not in known:
-        known[key] = _Planner(graph, frozen, cache_weights).plan()
+        known[key] = _encoded_plan(graph, frozen, Target(cache_weights, _STRIP_BYTES))
     return known[key]
 
 
-def packed_bytes(matrix: View) -> int:
-    """Return the size of a matrix (batch, rows, depth) in quantized form."""
-    batch, rows, depth = matrix.shape
-    return batch * _count(rows, LANES) * instructions.VECTOR_BYTES * (_count(depth, BLOCK) + _count(depth, 2))
+def translate(
+    graph: Graph, frozen: Mapping[str, Encoding], target: Target, emit: Callable[[Instruction], None]
+) -> Layout:
+    """Pass the instructions of a graph to `emit`, in order, and return the memory that they need.
+
+    Args:
+        graph: The computation.
+        frozen: The encoding of each input that never changes.
+        target: The limits of the device.
+        emit: Renders one instruction for the device.
+
+    Raises:
+        MemoryError: A result does not fit in a segment.
+    """
+    return _Planner(graph, frozen, target, emit).plan()
 
 
-def pack_instruction(
-    matrix: View, source: Place, target: Place, storage: Sequence[int] = (instructions.PLAIN, NOWHERE)
-) -> list[int]:
-    """Return the instruction that quantizes a matrix whose first element is at `source`."""
-    batch, rows, depth = matrix.shape
-    units = batch * _count(rows, LANES) * _count(depth, BLOCK)
-    arguments = [*source, *matrix.shape, *matrix.strides, *target, *storage]
-    return _instruction(Instruction.PACK, units, LANES * min(depth, BLOCK), arguments)
-
-
-def _count(length: int, size: int) -> int:
-    return -(-length // size)
-
-
-def _instruction(kind: Instruction, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
-    grain = _count(_ELEMENTS_PER_CLAIM, elements_per_unit)
-    return [instructions.HEADER + len(arguments), kind, units, grain, *arguments]
-
-
-def _view_words(place: Place, view: View) -> list[int]:
-    runs = view.runs()
-    return [*place, len(runs), *(word for run in reversed(runs) for word in run)]
+def _encoded_plan(graph: Graph, frozen: Mapping[str, Encoding], target: Target) -> ExecutionPlan:
+    encoded: list[list[int]] = []
+    layout = translate(graph, frozen, target, lambda instruction: encoded.append(words.encode(instruction)))
+    code = np.fromiter(itertools.chain.from_iterable(encoded), np.int64)
+    return ExecutionPlan(layout.literals, layout.slots, layout.arena_bytes, code, len(encoded))
 
 
 def _is_elementwise(node: Node) -> bool:
@@ -184,7 +211,7 @@ def _fuse(graph: Graph) -> dict[int, list[int]]:
         node = nodes[index]
         reader = first_reader.get(index, index)
         # A distant reader would keep all operands alive, in place of one result.
-        is_near = reader - index < instructions.MAX_FUSED
+        is_near = reader - index < MAX_FUSED
         can_join = _is_elementwise(node) and is_near and (reader, index) not in reordering
         group = reader if can_join and index not in exported else index
         groups[group].insert(0, index)
@@ -204,11 +231,11 @@ def read_as_float32(graph: Graph) -> set[int]:
     return nodes
 
 
-def _strips(matrix: View) -> list[tuple[int, View]]:
+def _strips(matrix: View, strip_bytes: int) -> list[tuple[int, View]]:
     """Cut a matrix (batch, rows, depth) into strips of whole panels, and return each with its first row."""
     batch, rows, depth = matrix.shape
     panel_bytes = packed_bytes(replace(matrix, shape=(batch, LANES, depth)))
-    height = LANES * max(_MIN_STRIP_PANELS, _STRIP_BYTES // panel_bytes)
+    height = LANES * max(_MIN_STRIP_PANELS, strip_bytes // panel_bytes)
     strips = []
     for first in range(0, rows, height):
         shape = (batch, min(height, rows - first), depth)
@@ -219,23 +246,24 @@ def _strips(matrix: View) -> list[tuple[int, View]]:
 class _Planner:
     """Emits the instructions of one graph in order, and frees each result after its last reader."""
 
-    def __init__(self, graph: Graph, frozen: Mapping[str, Encoding], cache_weights: bool) -> None:
+    def __init__(
+        self, graph: Graph, frozen: Mapping[str, Encoding], target: Target, emit: Callable[[Instruction], None]
+    ) -> None:
         self._graph = graph
         self._nodes = graph.nodes
         self._frozen = frozen
-        self._cache_weights = cache_weights
+        self._target = target
+        self._emit = emit
         self._read_as_float32: set[int] = set()
-        self._storages: dict[int, list[int]] = {}  # by node, for the compact weights that are read as they are
-        self._code: list[int] = []
-        self._instructions = 0
+        self._storages: dict[int, Storage] = {}  # by node, for the compact weights that are read as they are
         self._literals: list[int] = []
         self._slots: dict[Slot, int] = {}
-        self._arena = Arena()
+        self._arena = Arena(target.segment_bytes)
         # Results by node, and quantized matrices by view, with the number of reads that are still to come.
         self._places: dict[int | View, Place] = {}
         self._reads = Counter[int | View]()
 
-    def plan(self) -> ExecutionPlan:
+    def plan(self) -> Layout:
         self._read_as_float32 = read_as_float32(self._graph)
         outputs = defaultdict(list)
         for name, view in self._graph.outputs.items():
@@ -252,9 +280,7 @@ class _Planner:
             # Adding a gradient to its total at once frees its memory for the next one.
             for name in outputs[index]:
                 self._emit_output(name)
-        code = np.array(self._code, np.int64)
-        literals = np.array(self._literals, np.int32)
-        return ExecutionPlan(code, self._instructions, literals, list(self._slots), self._arena.size)
+        return Layout(np.array(self._literals, np.int32), list(self._slots), self._arena.size)
 
     def _slot(self, slot: Slot) -> Place:
         return Place(self._slots.setdefault(slot, LITERALS + 1 + len(self._slots)), 0)
@@ -268,9 +294,12 @@ class _Planner:
         if self._reads[key] == 0 and key in self._places and self._places[key].slot == ARENA:
             self._arena.free(self._places.pop(key).offset)
 
-    def _start(self, view: View) -> Place:
+    def _elements(self, view: View) -> Elements:
         slot, offset = self._places[view.node]
-        return Place(slot, offset + 4 * view.offset)
+        start = Place(slot, offset + 4 * view.offset)
+        if view.node in self._storages:
+            return Elements(start, view, self._storages[view.node])
+        return Elements(start, view)
 
     def _input(self, index: int) -> Place:
         node = self._nodes[index]
@@ -278,22 +307,12 @@ class _Planner:
         if encoding is not Encoding.FLOAT32:
             if index in self._read_as_float32:
                 return self._slot(WidenedWeight(node.name, 4 * node.size))
-            self._storages[index] = [instructions.ENCODINGS.index(encoding), self._slot(Scales(node.name)).slot]
+            self._storages[index] = Storage(ENCODINGS.index(encoding), self._slot(Scales(node.name)).slot)
         return self._slot(Input(node.name))
-
-    def _storage(self, view: View) -> list[int]:
-        return self._storages.get(view.node, [instructions.PLAIN, NOWHERE])
 
     def _is_frozen(self, view: View) -> bool:
         source = self._nodes[view.node]
         return source.operator is Operator.INPUT and source.name in self._frozen
-
-    def _emit(self, instruction: Sequence[int]) -> None:
-        self._code += instruction
-        self._instructions += 1
-
-    def _emit_map(self, size: int, steps: Sequence[int]) -> None:
-        self._emit(_instruction(Instruction.MAP, _count(size, CHUNK), CHUNK, [size, *steps]))
 
     def _emit_group(self, index: int, members: Sequence[int]) -> None:
         node = self._nodes[index]
@@ -307,9 +326,16 @@ class _Planner:
                 self._emit_matmul(index)
                 return
             case Operator.SUM | Operator.MAX:
-                self._emit_reduction(node, self._allocate(index, 4 * node.size))
-            case Operator.GATHER | Operator.SCATTER_ADD:
-                self._emit_lookup(node, self._allocate(index, 4 * node.size))
+                combine = Operator.ADD if node.operator is Operator.SUM else Operator.MAXIMUM
+                result = self._allocate(index, 4 * node.size)
+                self._emit(Reduce(self._elements(node.operands[0]), result, OPCODES[combine, node.dtype]))
+            case Operator.GATHER:
+                table, positions = map(self._elements, node.operands)
+                self._emit(Gather(table, positions, self._allocate(index, 4 * node.size)))
+            case Operator.SCATTER_ADD:
+                rows, positions = map(self._elements, node.operands)
+                result = self._allocate(index, 4 * node.size)
+                self._emit(ScatterAdd(rows, positions, result, node.shape[0], node.dtype))
             case Operator.CONCAT:
                 self._emit_concat(node, self._allocate(index, 4 * node.size))
             case _:
@@ -323,76 +349,76 @@ class _Planner:
             return view.node if view.node in members else view
 
         pending = Counter(source(view) for member in members for view in self._nodes[member].operands)
-        unused = list(range(instructions.REGISTERS - 1, -1, -1))
+        unused = list(range(REGISTERS - 1, -1, -1))
         registers: dict[int | View, int] = {}
-        steps: list[int] = []
+        steps: list[Step] = []
         for member in members:
             node = self._nodes[member]
             sources = [source(view) for view in node.operands]
             for each in sources:
                 if isinstance(each, View) and each not in registers:
                     registers[each] = unused.pop()
-                    steps += [MapStep.LOAD, registers[each], *_view_words(self._start(each), each)]
-            place = Place(NOWHERE, 0)
+                    steps.append(Load(registers[each], self._elements(each)))
+            place = None
             if self._reads[member] > pending[member]:
                 place = self._allocate(member, 4 * node.size)
             registers[member] = unused.pop()
             dtype = self._nodes[node.operands[-1].node].dtype if node.operands else node.dtype
-            operands = [registers[each] for each in sources] + [0] * (3 - len(sources))
-            steps += [MapStep.COMPUTE, registers[member], *place, _OPCODES[node.operator, dtype], *operands]
+            operands = tuple(registers[each] for each in sources)
+            steps.append(Compute(registers[member], OPCODES[node.operator, dtype], operands, place))
             for each in sources:
                 pending[each] -= 1
                 if pending[each] == 0:
                     unused.append(registers[each])
-        self._emit_map(self._nodes[members[-1]].size, steps)
+        self._emit(Map(self._nodes[members[-1]].size, steps))
 
     def _emit_concat(self, node: Node, result: Place) -> None:
         strides = contiguous_strides(node.shape)
         offset = result.offset
         for part in node.operands:
-            target = _view_words(Place(ARENA, offset), replace(part, strides=strides))
-            load = [MapStep.LOAD, 0, *_view_words(self._start(part), part)]
+            target = Elements(Place(ARENA, offset), replace(part, strides=strides))
             # A register may hold a repeated vector, which the copy spells out for the store.
-            copy = [MapStep.COMPUTE, 1, NOWHERE, 0, _OPCODES[Operator.COPY, DType.INT], 0, 0, 0]
-            self._emit_map(part.size, [*load, *copy, MapStep.STORE, 1, *target])
+            copy = Compute(1, OPCODES[Operator.COPY, DType.INT], (0,))
+            self._emit(Map(part.size, [Load(0, self._elements(part)), copy, Store(1, target)]))
             offset += 4 * part.shape[node.value] * strides[node.value]
 
     def _emit_output(self, name: str) -> None:
         view = self._graph.outputs[name]
         dtype = self._nodes[view.node].dtype
-        total = [*self._slot(Total(name, dtype)), 1, view.size, 1]
-        finish = instructions.CANONICALIZE if dtype is DType.FLOAT else _OPCODES[Operator.COPY, dtype]
-        steps = [MapStep.LOAD, 0, *total, MapStep.LOAD, 1, *_view_words(self._start(view), view)]
-        steps += [MapStep.COMPUTE, 2, NOWHERE, 0, _OPCODES[Operator.ADD, dtype], 0, 1, 0]
-        steps += [MapStep.COMPUTE, 3, NOWHERE, 0, finish, 2, 0, 0]
-        self._emit_map(view.size, [*steps, MapStep.STORE, 3, *total])
+        total = Elements(self._slot(Total(name, dtype)), View(0, (view.size,), (1,), 0))
+        finish = CANONICALIZE if dtype is DType.FLOAT else OPCODES[Operator.COPY, dtype]
+        steps: list[Step] = [
+            Load(0, total),
+            Load(1, self._elements(view)),
+            Compute(2, OPCODES[Operator.ADD, dtype], (0, 1)),
+            Compute(3, finish, (2,)),
+            Store(3, total),
+        ]
+        self._emit(Map(view.size, steps))
         self._release(view.node)
 
     def _packed(self, matrix: View) -> Place:
         if matrix not in self._places:
-            if self._cache_weights and self._is_frozen(matrix):
+            if self._target.cache_weights and self._is_frozen(matrix):
                 weight = PackedWeight(self._nodes[matrix.node].name, replace(matrix, node=0))
                 self._places[matrix] = self._slot(weight)
             else:
-                self._emit_pack(matrix, self._allocate(matrix, packed_bytes(matrix)))
+                self._emit(Pack(self._elements(matrix), self._allocate(matrix, packed_bytes(matrix))))
             self._release(matrix.node)
         return self._places[matrix]
-
-    def _emit_pack(self, matrix: View, target: Place) -> None:
-        self._emit(pack_instruction(matrix, self._start(matrix), target, self._storage(matrix)))
 
     def _emit_matmul(self, index: int) -> None:
         node = self._nodes[index]
         left, right = node.operands
         packed_left = self._packed(left)
-        if self._cache_weights or not self._is_frozen(right):
+        if self._target.cache_weights or not self._is_frozen(right):
             packed_right = self._packed(right)
             self._emit_product(node, packed_left, packed_right, self._allocate(index, 4 * node.size), node.shape[2])
         else:
             result = self._allocate(index, 4 * node.size)
-            for first, strip in _strips(right):
+            for first, strip in _strips(right, self._target.strip_bytes):
                 packed_strip = Place(ARENA, self._arena.allocate(packed_bytes(strip)))
-                self._emit_pack(strip, packed_strip)
+                self._emit(Pack(self._elements(strip), packed_strip))
                 first_column = Place(ARENA, result.offset + 4 * first)
                 self._emit_product(node, packed_left, packed_strip, first_column, strip.shape[1])
                 self._arena.free(packed_strip.offset)
@@ -403,32 +429,4 @@ class _Planner:
         """Emit `columns` adjacent columns of a product, from packed operands."""
         batch, rows, row_stride = node.shape
         depth = node.operands[0].shape[2]
-        band = max(2, _BAND_BYTES // (2 * LANES * depth))
-        units = batch * _count(rows, LANES) * _count(columns, LANES)
-        elements = LANES * LANES * _count(depth, _PRODUCTS_PER_ELEMENT)
-        arguments = [*left, *right, *result, rows, columns, depth, band, row_stride]
-        self._emit(_instruction(Instruction.MATMUL, units, _count(elements, 4), arguments))
-
-    def _emit_reduction(self, node: Node, result: Place) -> None:
-        (matrix,) = node.operands
-        batch, rows, depth = matrix.shape
-        panels = _COLUMN_PANELS if matrix.strides[1] == 1 else 1
-        combine = Operator.ADD if node.operator is Operator.SUM else Operator.MAXIMUM
-        arguments = [*self._start(matrix), *matrix.shape, *matrix.strides, *result]
-        arguments += [_OPCODES[combine, node.dtype], panels]
-        units = batch * _count(rows, panels * LANES)
-        self._emit(_instruction(Instruction.REDUCE, units, panels * LANES * depth, arguments))
-
-    def _emit_lookup(self, node: Node, result: Place) -> None:
-        rows, index = node.operands
-        count, width = index.size, rows.shape[1]
-        arguments = [*self._start(rows), *rows.strides, *self._start(index), *index.strides, *result, count]
-        if node.operator is Operator.GATHER:
-            arguments += [rows.shape[0], width, *self._storage(rows)]
-            self._emit(_instruction(Instruction.GATHER, count, width + LANES, arguments))
-            return
-        # Each unit scans the whole index, which only pays off for wide rows.
-        length = node.shape[0]
-        share = _count(length, min(_MAX_SCATTER_SHARES, math.ceil(width / LANES)))
-        arguments += [length, width, node.dtype is DType.FLOAT, share]
-        self._emit(_instruction(Instruction.SCATTER_ADD, _count(length, share), share * width + count, arguments))
+        self._emit(Matmul(left, right, result, batch, rows, columns, depth, row_stride))

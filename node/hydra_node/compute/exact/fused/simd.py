@@ -11,7 +11,7 @@ import contextlib
 import inspect
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, final
 
 import numpy as np
 from llvmlite import ir
@@ -20,6 +20,7 @@ from numba.core.registry import cpu_target
 from numba.core.typing.templates import ConcreteTemplate, infer_global
 from numba.extending import lower_builtin
 
+from hydra_node.compute.exact.fused.functions import ExactFunction, Expression
 from hydra_node.compute.exact.fused.instructions import LANES
 
 _INT32, _INT64 = ir.IntType(32), ir.IntType(64)
@@ -31,6 +32,9 @@ SHORTS = ir.VectorType(ir.IntType(16), LANES)
 BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
 
+_ARITHMETIC = {"+": "add", "-": "sub", "*": "mul", "/": "div"}
+_BITWISE = {"&": "and_", "|": "or_", "^": "xor", "<<": "shl", ">>": "ashr"}
+
 # x86 has an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
 _PAIR_INSTRUCTIONS = (
     ("+avx512bw", "llvm.x86.avx512.pmaddw.d.512", 16),
@@ -39,8 +43,9 @@ _PAIR_INSTRUCTIONS = (
 )
 
 
-class Register:
-    """A vector, or an int64 that counts or holds an address. Integers wrap around, and comparisons give masks."""
+@final
+class Register(Expression):
+    """A vector, or an int64 that counts or holds an address."""
 
     def __init__(self, builder: Any, value: Any) -> None:
         self.builder = builder
@@ -62,78 +67,48 @@ class Register:
     def _emit(self, instruction: str, *operands: Any) -> Register:
         return Register(self.builder, getattr(self.builder, instruction)(*operands))
 
-    def _like(self, other: Operand) -> Any:
-        return other.value if isinstance(other, Register) else self.constant(other).value
+    def _binary(self, symbol: str, other: Register) -> Register:
+        if symbol in _ARITHMETIC:
+            prefix = "f" if self.is_float else ""
+            return self._emit(prefix + _ARITHMETIC[symbol], self.value, other.value)
+        if symbol in _BITWISE:
+            return self._emit(_BITWISE[symbol], self.value, other.value)
+        return self._emit("fcmp_ordered" if self.is_float else "icmp_signed", symbol, self.value, other.value)
 
-    def _arithmetic(self, instruction: str, other: Operand) -> Register:
-        return self._emit(f"f{instruction}" if self.is_float else instruction, self.value, self._like(other))
-
-    def _compare(self, relation: str, other: Operand) -> Register:
-        return self._emit("fcmp_ordered" if self.is_float else "icmp_signed", relation, self.value, self._like(other))
-
-    def __add__(self, other: Operand) -> Register:
-        return self._arithmetic("add", other)
-
-    def __sub__(self, other: Operand) -> Register:
-        return self._arithmetic("sub", other)
-
-    def __mul__(self, other: Operand) -> Register:
-        return self._arithmetic("mul", other)
-
-    def __truediv__(self, other: Operand) -> Register:
-        return self._arithmetic("div", other)
-
-    def __and__(self, other: Operand) -> Register:
-        return self._emit("and_", self.value, self._like(other))
-
-    def __or__(self, other: Operand) -> Register:
-        return self._emit("or_", self.value, self._like(other))
-
-    def __xor__(self, other: Operand) -> Register:
-        return self._emit("xor", self.value, self._like(other))
-
-    def __lshift__(self, other: Operand) -> Register:
-        return self._emit("shl", self.value, self._like(other))
-
-    def __rshift__(self, other: Operand) -> Register:
-        return self._emit("ashr", self.value, self._like(other))
-
-    def __lt__(self, other: Operand) -> Register:
-        return self._compare("<", other)
-
-    def __le__(self, other: Operand) -> Register:
-        return self._compare("<=", other)
-
-    def __gt__(self, other: Operand) -> Register:
-        return self._compare(">", other)
-
-    def __ge__(self, other: Operand) -> Register:
-        return self._compare(">=", other)
-
-    def equals(self, other: Operand) -> Register:
-        """Compare for equality."""
-        return self._compare("==", other)
+    def _select(self, chosen: Register, otherwise: Register) -> Register:
+        return self._emit("select", self.value, chosen.value, otherwise.value)
 
     def is_nan(self) -> Register:
-        """Test for NaN."""
         return self._emit("fcmp_unordered", "uno", self.value, self.value)
 
-    def shift_in_zeros(self, count: Operand) -> Register:
-        """Shift right as an unsigned number."""
-        return self._emit("lshr", self.value, self._like(count))
+    def shift_in_zeros(self, count: Register) -> Register:
+        return self._emit("lshr", self.value, count.value)
 
-    def select(self, chosen: Operand, otherwise: Operand) -> Register:
-        """Take `chosen` in the lanes where this mask is set. At least one option must be a register."""
-        like = chosen if isinstance(chosen, Register) else otherwise
-        assert isinstance(like, Register)
-        return self._emit("select", self.value, like._like(chosen), like._like(otherwise))
+    def floor_divide(self, divisor: Register) -> Register:
+        # float64 tells every quotient of two int32 from the next integer.
+        quotient = self.convert("sitofp", DOUBLES) / divisor.convert("sitofp", DOUBLES)
+        return quotient.apply("floor").convert("fptosi", LONGS).convert("trunc", INTS)
+
+    def as_int(self) -> Register:
+        return self.convert("bitcast", INTS)
+
+    def as_float(self) -> Register:
+        return self.convert("bitcast", FLOATS)
+
+    def to_float(self) -> Register:
+        return self.convert("sitofp", FLOATS)
+
+    def truncate(self) -> Register:
+        return self.convert("fptosi", INTS)
+
+    def to_flag(self) -> Register:
+        return self.convert("zext", INTS)
 
     def convert(self, instruction: str, to: Any) -> Register:
         """Apply an LLVM conversion, such as "sitofp" or "bitcast"."""
         return self._emit(instruction, self.value, to)
 
-    def apply(self, name: str) -> Register:
-        """Apply LLVM's "sqrt", "floor" or "rint", all of which IEEE 754 defines exactly."""
+    def apply(self, name: ExactFunction) -> Register:
         suffix = "f32" if self.value.type == FLOATS else "f64"
         return self._call(f"llvm.{name}.v{LANES}{suffix}", self.value.type, self.value)
 
@@ -168,9 +143,6 @@ class Register:
     def _call(self, name: str, result: Any, *operands: Any) -> Register:
         signature = ir.FunctionType(result, [operand.type for operand in operands])
         return self._emit("call", cgutils.get_or_insert_function(self.builder.module, signature, name), operands)
-
-
-Operand = Register | float
 
 
 class Variable:

@@ -1,0 +1,232 @@
+"""Decide where graphs run. A wrong bit costs stake, so the CPU is the default, the judge and the fallback.
+
+An OpenCL device must pass the self-test. Its driver then compiles other kernels for every graph, which the self-test
+has not seen, so each graph's first run is repeated on the CPU and compared. That includes a job's first gradient.
+"""
+
+import functools
+import importlib
+import logging
+import re
+import timeit
+import weakref
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from types import ModuleType
+
+import numpy as np
+
+from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
+from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor, executor
+from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.weights import Frozen
+from hydra_node.errors import HydraError
+from hydra_node.system import extras
+
+logger = logging.getLogger(__name__)
+
+AUTO = "auto"
+"""The device name that selects the fastest OpenCL device, if it runs the model faster than the CPU."""
+_BENCHMARK_LENGTH = 1024
+
+_caught: set[str] = set()
+"""The devices that have given a wrong bit for a model. This process does not use them again."""
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """Whether an OpenCL device may be used.
+
+    Attributes:
+        device: Its name, such as "opencl:0".
+        description: Its model, driver and memory.
+        fault: Why it may not. It is empty if the device has passed the self-test.
+        speed: The result of `speed`, or 0 for a device with a fault.
+    """
+
+    device: str
+    description: str
+    fault: str
+    speed: float
+
+
+def require(requested: str) -> None:
+    """Check a device's name and libraries, and test the CPU, on which any choice depends.
+
+    Args:
+        requested: "cpu", "auto", or an OpenCL device such as "opencl:0".
+
+    Raises:
+        HydraError: The name is mistyped, or the extra `gpu` is needed and not installed.
+        SelfTestError: The CPU's arithmetic is wrong.
+    """
+    if not re.fullmatch(rf"{AUTO}|{CPU}|{REFERENCE}|opencl:[0-9]+", requested):
+        raise HydraError(
+            f"device {requested!r} is not available",
+            expected="cpu, auto or opencl:N",
+            remedy="to list this machine's, run: hydra-node doctor",
+        )
+    if requested not in (CPU, REFERENCE):
+        extras.require(extras.Extra.GPU)
+    self_test.check(REFERENCE if requested == REFERENCE else CPU)
+
+
+def tested_executor(
+    frozen: Mapping[str, Frozen], requested: str = CPU, threads: int = 1, *, cache_weights: bool = True
+) -> Executor:
+    """Create an executor like `execution.executor`, but use an OpenCL device only for as long as it proves right.
+
+    Otherwise a warning is logged, and the CPU does the work. The executor never raises DeviceError.
+
+    Raises:
+        HydraError: See `require`.
+    """
+    require(requested)
+    create = functools.partial(executor, frozen, threads=threads, cache_weights=cache_weights)
+    if requested in (CPU, REFERENCE):
+        return create(requested)
+    try:
+        name = _fastest() if requested == AUTO else requested
+        _check(name)
+        return GuardedExecutor(frozen, create(name), lambda: create(CPU), must_be_faster=requested == AUTO)
+    except DeviceError as error:
+        _warn(requested, error)
+        return create(CPU)
+
+
+class GuardedExecutor(Executor):
+    """Runs graphs on a device until it fails, differs from the CPU or is too slow, and from then on on the CPU.
+
+    Args:
+        frozen: The inputs that never change.
+        preferred: The device's executor for them.
+        create_cpu: Creates the CPU's. None is kept beside the device's, because its arena would lie idle.
+        must_be_faster: Whether to give up the device unless it runs the first graph faster than the CPU.
+    """
+
+    def __init__(
+        self,
+        frozen: Mapping[str, Frozen],
+        preferred: Executor,
+        create_cpu: Callable[[], Executor],
+        *,
+        must_be_faster: bool,
+    ) -> None:
+        super().__init__(frozen, preferred.device)
+        self._current = preferred
+        self._create_cpu = create_cpu
+        self._must_race = must_be_faster
+        self._compared: weakref.WeakSet[Graph] = weakref.WeakSet()
+
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
+        # Compact weights are frozen, so both executors have them already.
+        inputs = {name: array for name, array in arrays.items() if isinstance(array, np.ndarray)}
+        if self.device != CPU:
+            try:
+                if graph in self._compared:
+                    self._current.accumulate(graph, inputs, totals)
+                else:
+                    self._compare(graph, inputs, totals)
+            except DeviceError as error:
+                _warn(self.device, error)
+                self._current = self._create_cpu()
+                self.device = CPU
+            else:
+                return
+        # Outside the handler, whose traceback would keep the device's memory alive.
+        self._current.accumulate(graph, inputs, totals)
+
+    def _compare(self, graph: Graph, inputs: Mapping[str, Array], totals: Mapping[str, Array]) -> None:
+        """Do the work of `accumulate` on both executors. Change the totals only if the device passes."""
+        cpu = self._create_cpu()
+        sums = {name: totals[name].copy() for name in graph.outputs}
+        self._current.accumulate(graph, inputs, sums)
+        computed = _digests(sums)
+        for name, values in sums.items():
+            values[...] = totals[name]
+        cpu.accumulate(graph, inputs, sums)
+        if computed != _digests(sums):
+            _caught.add(self.device)
+            raise DeviceError(
+                "its result differs from the CPU's", remedy="report this with the output of hydra-node doctor"
+            )
+        if self._must_race:
+            # Both have run the graph, so neither is timed while it compiles or loads weights.
+            seconds, cpu_seconds = (_seconds(each, graph, inputs) for each in (self._current, cpu))
+            if seconds >= cpu_seconds:
+                raise DeviceError(
+                    f"it takes {seconds / cpu_seconds:.1f} times as long for this model",
+                    remedy=f"to use it nevertheless, choose the device {self.device}",
+                )
+            self._must_race = False
+        self._compared.add(graph)
+        for name, values in sums.items():
+            totals[name][...] = values
+
+
+def survey() -> list[Verdict]:
+    """Test and time every OpenCL device. This needs the extra `gpu`, and takes as long as the drivers compile.
+
+    Raises:
+        DeviceError: The system has no OpenCL library.
+    """
+    verdicts = []
+    for name, device in _drivers().devices().items():
+        try:
+            _check(name)
+            verdicts.append(Verdict(name, device.description, "", speed(name)))
+        except DeviceError as error:
+            verdicts.append(Verdict(name, device.description, error.what, 0.0))
+    return verdicts
+
+
+@functools.cache
+def speed(device: str) -> float:
+    """Return the multiply-adds per second in a product of two matrices of 1,024 x 1,024. The CPU uses one thread."""
+    builder = Builder()
+    shape = (1, _BENCHMARK_LENGTH, _BENCHMARK_LENGTH)
+    matrix = builder.input("matrix", ValueKind.FLOAT, shape)
+    graph = builder.finish({"result": matmul(matrix, matrix).sum([2])})
+    timed = executor({"matrix": np.ones(shape, np.float32)}, device, cache_weights=False)
+    fastest = min(_seconds(timed, graph, {}) for _ in range(2))  # the first run compiles
+    return _BENCHMARK_LENGTH**3 / fastest
+
+
+def _drivers() -> ModuleType:
+    try:
+        return importlib.import_module("hydra_node.compute.exact.opencl.drivers")
+    except ImportError as error:  # on some systems, the library that pyopencl links to comes with the first driver
+        raise DeviceError(f"OpenCL cannot be loaded: {error}", remedy="install your GPU's driver") from error
+
+
+def _check(name: str) -> None:
+    """Raise DeviceError unless an OpenCL device passes the self-test."""
+    missing = _drivers().find(name).missing
+    if missing:
+        raise DeviceError(f"it lacks {' and '.join(missing)}")
+    if name in _caught:
+        raise DeviceError("it has given a wrong result before")
+    try:
+        self_test.check(name)
+    except self_test.SelfTestError as error:
+        raise DeviceError(error.what) from error
+
+
+def _fastest() -> str:
+    usable = [verdict for verdict in survey() if not verdict.fault]
+    if not usable:
+        raise DeviceError("no OpenCL device passes the self-test", remedy="for details, run: hydra-node doctor")
+    return max(usable, key=lambda verdict: verdict.speed).device
+
+
+def _digests(arrays: Mapping[str, Array]) -> list[str]:
+    return [self_test.digest(array) for array in arrays.values()]
+
+
+def _seconds(timed: Executor, graph: Graph, inputs: Mapping[str, Array]) -> float:
+    return timeit.timeit(lambda: timed.run(graph, inputs), number=1)
+
+
+def _warn(device: str, error: DeviceError) -> None:
+    logger.warning("computing on the CPU instead of the device %s: %s", device, str(error))

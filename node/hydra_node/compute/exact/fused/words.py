@@ -1,0 +1,156 @@
+"""The format in which the machine reads instructions, and how their work is divided among a CPU's threads.
+
+Code is an array of int64 words. Each instruction is `[length, kind, units, grain, *arguments]`. Its work consists of
+independent units, of which a thread claims `grain` at a time. A place and a storage take two words each.
+"""
+
+import enum
+from collections.abc import Sequence
+
+from hydra_node.compute.exact.constants import BLOCK
+from hydra_node.compute.exact.fused.instructions import (
+    LANES,
+    NOWHERE,
+    REGISTERS,
+    Compute,
+    Elements,
+    Gather,
+    Instruction,
+    Load,
+    Map,
+    Matmul,
+    Pack,
+    Place,
+    Reduce,
+    ScatterAdd,
+    Step,
+    Store,
+    pieces,
+)
+from hydra_node.compute.exact.graph import DType
+
+HEADER = 4
+CHUNK = 512
+"""Elements in a register. A few registers fit the first-level cache."""
+REGISTER_BYTES = 4 * CHUNK
+SCRATCH_BYTES = REGISTERS * REGISTER_BYTES
+
+_ELEMENTS_PER_CLAIM = 1 << 14  # some microseconds of work, against which claiming it costs little
+_PRODUCTS_PER_ELEMENT = 32
+_BAND_BYTES = 1 << 18
+_COLUMN_PANELS = 8  # reduced together when their rows are adjacent in memory
+_MAX_SCATTER_SHARES = 8
+
+
+class Kind(enum.IntEnum):
+    """An instruction, with its arguments and its unit of work. A matrix is `place, batch, rows, depth, 3 strides`."""
+
+    MAP = 0
+    """`size, *steps`. A unit runs all steps on one chunk."""
+    PACK = 1
+    """`matrix, place, storage`. A unit quantizes one block of one panel."""
+    MATMUL = 2
+    """`left place, right place, result place, rows, columns, depth, band, row stride`. A unit multiplies two panels."""
+    REDUCE = 3
+    """`matrix, place, opcode, panels`. A unit reduces that many panels."""
+    GATHER = 4
+    """`rows place, 2 strides, index place, stride, result place, count, length, width, storage`. A unit is one row."""
+    SCATTER_ADD = 5
+    """Those of GATHER, with `is_float, share` in place of the storage. A unit computes `share` result rows."""
+
+
+class MapStep(enum.IntEnum):
+    """A step of a MAP instruction. A view is `place, axes, *(length, stride)`, with the innermost axis first."""
+
+    LOAD = 0
+    """`register, view`."""
+    STORE = 1
+    """`register, view`."""
+    COMPUTE = 2
+    """`register, place, opcode, 3 operand registers`. The slot is NOWHERE if the result stays in its register."""
+
+
+def encode(instruction: Instruction) -> list[int]:
+    """Return the words of an instruction."""
+    match instruction:
+        case Map(size, steps):
+            arguments = [size]
+            for step in steps:
+                arguments += _step(step)
+            return _with_header(Kind.MAP, pieces(size, CHUNK), CHUNK, arguments)
+        case Pack():
+            return _pack(instruction)
+        case Matmul():
+            return _matmul(instruction)
+        case Reduce():
+            return _reduce(instruction)
+        case Gather(table, index, result):
+            length, width = table.view.shape
+            arguments = [*_lookup(table, index, result), length, width, *table.storage]
+            return _with_header(Kind.GATHER, index.view.size, width + LANES, arguments)
+        case ScatterAdd():
+            return _scatter_add(instruction)
+
+
+def _with_header(kind: Kind, units: int, elements_per_unit: int, arguments: Sequence[int]) -> list[int]:
+    grain = pieces(_ELEMENTS_PER_CLAIM, elements_per_unit)
+    return [HEADER + len(arguments), kind, units, grain, *arguments]
+
+
+def _step(step: Step) -> list[int]:
+    match step:
+        case Compute():
+            place = step.result or (NOWHERE, 0)
+            unused = [0] * (3 - len(step.operands))
+            return [MapStep.COMPUTE, step.register, *place, step.opcode, *step.operands, *unused]
+        case Load():
+            return [MapStep.LOAD, step.register, *_view(step.source)]
+        case Store():
+            return [MapStep.STORE, step.register, *_view(step.target)]
+
+
+def _view(elements: Elements) -> list[int]:
+    runs = elements.view.runs()
+    return [*elements.place, len(runs), *(word for run in reversed(runs) for word in run)]
+
+
+def _matrix(matrix: Elements) -> list[int]:
+    return [*matrix.place, *matrix.view.shape, *matrix.view.strides]
+
+
+def _lookup(rows: Elements, index: Elements, result: Place) -> list[int]:
+    return [*rows.place, *rows.view.strides, *index.place, *index.view.strides, *result, index.view.size]
+
+
+def _pack(pack: Pack) -> list[int]:
+    batch, rows, depth = pack.matrix.view.shape
+    units = batch * pieces(rows, LANES) * pieces(depth, BLOCK)
+    arguments = [*_matrix(pack.matrix), *pack.result, *pack.matrix.storage]
+    return _with_header(Kind.PACK, units, LANES * min(depth, BLOCK), arguments)
+
+
+def _matmul(product: Matmul) -> list[int]:
+    band = max(2, _BAND_BYTES // (2 * LANES * product.depth))
+    units = product.batch * pieces(product.rows, LANES) * pieces(product.columns, LANES)
+    elements = LANES * LANES * pieces(product.depth, _PRODUCTS_PER_ELEMENT)
+    arguments = [*product.left, *product.right, *product.result]
+    arguments += [product.rows, product.columns, product.depth, band, product.row_stride]
+    return _with_header(Kind.MATMUL, units, pieces(elements, 4), arguments)
+
+
+def _reduce(reduction: Reduce) -> list[int]:
+    view = reduction.matrix.view
+    batch, rows, depth = view.shape
+    panels = _COLUMN_PANELS if view.strides[1] == 1 else 1
+    units = batch * pieces(rows, panels * LANES)
+    arguments = [*_matrix(reduction.matrix), *reduction.result, reduction.opcode, panels]
+    return _with_header(Kind.REDUCE, units, panels * LANES * depth, arguments)
+
+
+def _scatter_add(scatter: ScatterAdd) -> list[int]:
+    count, width = scatter.rows.view.shape
+    # Each unit scans the whole index, which only pays off for wide rows.
+    share = pieces(scatter.length, min(_MAX_SCATTER_SHARES, pieces(width, LANES)))
+    arguments = _lookup(scatter.rows, scatter.index, scatter.result)
+    arguments += [scatter.length, width, scatter.dtype is DType.FLOAT, share]
+    return _with_header(Kind.SCATTER_ADD, pieces(scatter.length, share), share * width + count, arguments)

@@ -1,0 +1,188 @@
+"""Give a schedule its buffers and its kernels, and put it into a device's queue."""
+
+import struct
+import weakref
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+import pyopencl as cl
+
+from hydra_node.compute.exact.execution import DeviceError, Executor
+from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, VECTOR_BYTES, pieces
+from hydra_node.compute.exact.fused.planner import Input, Scales, Slot, Total, WidenedWeight
+from hydra_node.compute.exact.graph import Array, Graph
+from hydra_node.compute.exact.opencl import drivers, source
+from hydra_node.compute.exact.opencl.renderer import Chain, Launch, Memory, Schedule, render
+from hydra_node.compute.exact.weights import Frozen, codes_and_scales, encoding_of, widen
+
+MAX_SOURCE = 1 << 20
+"""Characters in all chains of one model, which bounds how long a stranger can keep the compiler busy."""
+_SIDES = (16, 8, 4, 2, 1)
+_MAX_BUFFER_BYTES = 1 << 33  # kernels count elements in 32 bits
+_LEADING_PARAMETERS = 2  # `table` and `at`
+
+
+class _Kernel(NamedTuple):
+    """A compiled kernel, and the number of items in its work groups."""
+
+    handle: Any
+    group: int
+
+
+class OpenCLExecutor(Executor):
+    """Runs graphs on an OpenCL device, which keeps the frozen weights and the largest arena. Create it with `on`."""
+
+    def __init__(
+        self,
+        frozen: Mapping[str, Frozen],
+        name: str,
+        limits: drivers.Device,
+        queue: Any,
+        side: int,
+        library: Mapping[str, _Kernel],
+    ) -> None:
+        super().__init__(frozen, name)
+        self._limits = limits
+        self._queue = queue
+        self._side = side
+        self._library = library
+        self._chains: dict[Chain, _Kernel] = {}
+        self._segment_bytes = min(limits.buffer_bytes, _MAX_BUFFER_BYTES) // VECTOR_BYTES * VECTOR_BYTES
+        self._schedules: weakref.WeakKeyDictionary[Graph, Schedule] = weakref.WeakKeyDictionary()
+        self._arena: list[Any] = []
+        self._weights: dict[Slot, Any] = {}
+        self._allocated = 0  # by the current run and by what outlives it
+
+    @classmethod
+    def on(cls, name: str, frozen: Mapping[str, Frozen]) -> Self:
+        """Open a device, and compile the shared kernels for the largest work groups that it can run.
+
+        Raises:
+            DeviceError: The device does not exist, or cannot run them.
+        """
+        device = drivers.find(name)
+        with drivers.failures():
+            queue = cl.CommandQueue(cl.Context([device.handle]))
+            for side in _SIDES:
+                group = side * side
+                if group > device.group_items or source.local_bytes(side) > device.local_bytes:
+                    continue
+                # A kernel that needs many registers may allow fewer items than the device does.
+                library = _compile(queue, source.library(side), group)
+                if all(kernel.group == group for kernel in library.values()):
+                    return cls(frozen, name, device, queue, side, library)
+        raise DeviceError(f"it has only {device.local_bytes:,} bytes of local memory")
+
+    def _accumulate(self, graph: Graph, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> None:
+        with drivers.failures():
+            sums = self._run(self._schedule(graph), arrays, totals)
+        # Only now that nothing can fail, or the CPU would add some outputs for a second time.
+        for name, values in sums.items():
+            totals[name][...] = values
+
+    def _schedule(self, graph: Graph) -> Schedule:
+        if graph not in self._schedules:
+            frozen = {name: encoding_of(self._frozen[name]) for name in graph.inputs if name in self._frozen}
+            schedule = render(graph, frozen, self._side, self._segment_bytes)
+            self._compile_chains(launch.kernel for launch in schedule.launches if isinstance(launch.kernel, Chain))
+            self._schedules[graph] = schedule
+        return self._schedules[graph]
+
+    def _compile_chains(self, needed: Iterable[Chain]) -> None:
+        """Compile the chains that are new, in one program, because each start of a compiler takes long."""
+        new = [chain for chain in dict.fromkeys(needed) if chain not in self._chains]
+        if not new:
+            return
+        if sum(len(chain.body) for chain in [*self._chains, *new]) > MAX_SOURCE:
+            raise DeviceError("the model has too many different chains of operators to compile")
+        if _LEADING_PARAMETERS + max(chain.buffers for chain in new) > self._limits.parameters:
+            raise DeviceError("a chain of operators reads more arrays than a kernel can have parameters")
+        named = {f"chain{index}": chain for index, chain in enumerate(new)}
+        program = source.prelude() + "".join(chain.source(name) for name, chain in named.items())
+        kernels = _compile(self._queue, program, self._side * self._side)
+        self._chains |= {chain: kernels[name] for name, chain in named.items()}
+
+    def _run(self, schedule: Schedule, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> dict[str, Array]:
+        """Return the sums of the totals and the outputs, in new arrays."""
+        if not schedule.launches:
+            return {}
+        layout = schedule.layout
+        self._allocated = sum(buffer.size for buffer in [*self._arena, *self._weights.values()])
+        self._grow_arena(layout.arena_bytes)
+        table = self._upload(schedule.table)
+        slots = dict(enumerate(layout.slots, LITERALS + 1))
+        buffers = {Memory(ARENA, index): segment for index, segment in enumerate(self._arena)}
+        buffers[Memory(LITERALS)] = self._upload(layout.literals)
+        buffers |= {Memory(index): self._buffer(slot, arrays, totals) for index, slot in slots.items()}
+
+        # The queue runs its commands in order, so the host waits only once, for all of them.
+        events = [self._enqueue(launch, table, buffers) for launch in schedule.launches]
+        sums = {}
+        for index, slot in slots.items():
+            if isinstance(slot, Total):
+                sums[slot.name] = np.empty_like(totals[slot.name])
+                flat = sums[slot.name].reshape(-1)
+                events.append(cl.enqueue_copy(self._queue, flat, buffers[Memory(index)], is_blocking=False))
+        cl.wait_for_events(events)  # unlike `finish`, this reports a kernel that was aborted
+        return sums
+
+    def _enqueue(self, launch: Launch, table: Any, buffers: Mapping[Memory, Any]) -> Any:
+        kernel = self._chains[launch.kernel] if isinstance(launch.kernel, Chain) else self._library[launch.kernel]
+        parameters = [table, struct.pack("I", launch.at), *(buffers[memory] for memory in launch.buffers)]
+        for index, parameter in enumerate(parameters):
+            kernel.handle.set_arg(index, parameter)
+        items = pieces(launch.items, kernel.group) * kernel.group
+        return cl.enqueue_nd_range_kernel(self._queue, kernel.handle, (items,), (kernel.group,))
+
+    def _grow_arena(self, size: int) -> None:
+        present = sum(segment.size for segment in self._arena)
+        if present < size:
+            self._arena = []  # frees the old one first
+            self._allocated -= present
+            starts = range(0, size, self._segment_bytes)
+            self._arena = [self._allocate(min(self._segment_bytes, size - start)) for start in starts]
+
+    def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Any:
+        if isinstance(slot, Total):
+            return self._upload(totals[slot.name])
+        if slot.name not in self._frozen:
+            return self._upload(_content(slot, arrays[slot.name]))
+        if slot not in self._weights:
+            self._weights[slot] = self._upload(_content(slot, self._frozen[slot.name]))
+        return self._weights[slot]
+
+    def _upload(self, array: Array) -> Any:
+        if array.size == 0:
+            return self._allocate(4)  # OpenCL has no empty buffers
+        self._reserve(array.nbytes)
+        return cl.Buffer(self._queue.context, cl.mem_flags.COPY_HOST_PTR, hostbuf=array.reshape(-1))
+
+    def _allocate(self, size: int) -> Any:
+        self._reserve(size)
+        return cl.Buffer(self._queue.context, cl.mem_flags.READ_WRITE, size)
+
+    def _reserve(self, size: int) -> None:
+        """Count a new buffer, because many drivers promise more memory than they have, and then swap or crash."""
+        self._allocated += size
+        if size > self._segment_bytes:
+            raise DeviceError(f"an array has {size:,} bytes, and a buffer holds at most {self._segment_bytes:,}")
+        if self._allocated > self._limits.memory_bytes:
+            raise DeviceError(f"the model does not fit in its {self._limits.memory_bytes / 1e9:.1f} GB of memory")
+
+
+def _content(slot: Slot, array: Frozen) -> Array:
+    if isinstance(slot, WidenedWeight):
+        return widen(array)
+    assert isinstance(slot, Input | Scales), "the renderer asks for no packed weights"
+    codes, scales = codes_and_scales(array)
+    return codes if isinstance(slot, Input) else scales
+
+
+def _compile(queue: Any, program: str, group: int) -> dict[str, _Kernel]:
+    """Return a program's kernels by name, each with work groups of `group` items or as many as it allows."""
+    kernels = {}
+    for handle in cl.Program(queue.context, program).build(source.BUILD_OPTIONS).all_kernels():
+        allowed = handle.get_work_group_info(cl.kernel_work_group_info.WORK_GROUP_SIZE, queue.device)
+        kernels[handle.function_name] = _Kernel(handle, min(group, allowed))
+    return kernels

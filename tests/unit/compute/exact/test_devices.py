@@ -1,0 +1,105 @@
+"""A device is used only while it proves right, and no stranger's text reaches its compiler. No driver is needed."""
+
+import sys
+import time
+
+import numpy as np
+import pytest
+
+from hydra_node.compute.exact import devices
+from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
+from hydra_node.compute.exact.execution import CPU, DeviceError, Executor, executor
+from hydra_node.compute.exact.fused.arena import Arena
+from hydra_node.compute.exact.opencl.renderer import render
+from hydra_node.system import extras
+
+INPUTS = {"values": np.arange(4, dtype=np.float32)}
+
+
+def scaling(factor):
+    builder = Builder()
+    return builder.finish({"result": builder.input("values", ValueKind.FLOAT, (4,)) * factor})
+
+
+class FakeDevice(Executor):
+    """Computes on the CPU, with a delay, a wrong bit or a failure if it is told to."""
+
+    def __init__(self, device="opencl:0", delay=0.0):
+        super().__init__({}, device)
+        self.delay = delay
+        self.is_wrong = self.is_lost = False
+
+    def _accumulate(self, graph, arrays, totals):
+        if self.is_lost:
+            raise DeviceError("it is lost")
+        time.sleep(self.delay)
+        executor({}).accumulate(graph, arrays, totals)
+        totals["result"].view(np.int32)[1] ^= self.is_wrong
+
+
+@pytest.fixture(autouse=True)
+def forget_wrong_bits(monkeypatch):
+    monkeypatch.setattr(devices, "_caught", set())
+
+
+def guarded(device, cpu_delay=0.0, must_be_faster=False):
+    return devices.GuardedExecutor({}, device, lambda: FakeDevice(CPU, cpu_delay), must_be_faster=must_be_faster)
+
+
+@pytest.mark.parametrize("fault", ["is_wrong", "is_lost"])
+def test_the_cpu_takes_over_with_the_totals_unharmed(caplog, fault):
+    device = FakeDevice()
+    runner = guarded(device)
+    totals = runner.run(scaling(2), INPUTS)
+    assert runner.device == "opencl:0"
+
+    setattr(device, fault, True)
+    runner.accumulate(scaling(3), INPUTS, totals)
+    runner.accumulate(scaling(5), INPUTS, totals)
+    assert totals["result"].tolist() == [0, 10, 20, 30]
+    assert runner.device == CPU and caplog.text.count("computing on the CPU") == 1
+
+
+@pytest.mark.parametrize(
+    ("delay", "cpu_delay", "must_be_faster", "chosen"),
+    [(0.1, 0, True, CPU), (0.1, 0, False, "opencl:0"), (0, 0.1, True, "opencl:0")],
+)
+def test_a_slow_device_is_used_only_if_it_was_named(delay, cpu_delay, must_be_faster, chosen):
+    runner = guarded(FakeDevice(delay=delay), cpu_delay, must_be_faster)
+    assert runner.run(scaling(2), INPUTS)["result"].tolist() == [0, 2, 4, 6]
+    assert runner.device == chosen
+
+
+def test_a_system_without_an_opencl_library_computes_on_the_cpu(monkeypatch, caplog):
+    monkeypatch.setattr(extras, "require", lambda _extra: None)
+    monkeypatch.setitem(sys.modules, "hydra_node.compute.exact.opencl.drivers", None)
+    assert devices.tested_executor({}, devices.AUTO).device == CPU
+    assert "OpenCL cannot be loaded" in caplog.text
+
+
+def test_kernels_depend_on_neither_names_nor_numbers_nor_depth():
+    def kernels(name, factor, width, layers):
+        builder = Builder()
+        values = builder.input(name, ValueKind.FLOAT, (1, width, width))
+        for _ in range(layers):
+            values = matmul(values, values) * factor + 1
+        schedule = render(builder.finish({name: values}), {}, side=8, segment_bytes=1 << 30)
+        return {launch.kernel for launch in schedule.launches}
+
+    assert kernels("*/ } kernel void evil() {", 1234.5, 77, layers=9) == kernels("x", 2, 5, layers=1)
+
+
+def test_no_result_straddles_two_buffers_or_overlaps_another():
+    segment = 4096
+    arena, alive = Arena(segment), {}
+    random = np.random.default_rng(0)
+    for size in random.choice([1, 64, 700, 2000, segment - 64], 400).tolist():
+        start = arena.allocate(size)
+        assert start // segment == (start + size - 1) // segment and start + size <= arena.size
+        assert all(start >= end or other >= start + size for other, end in alive.items())
+        alive[start] = start + size
+        if len(alive) > 8:
+            freed = int(random.choice(list(alive)))
+            arena.free(freed)
+            del alive[freed]
+    assert arena.size <= 9 * segment
