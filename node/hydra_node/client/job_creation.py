@@ -385,7 +385,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
-        "disk": f"about {decimal(needs.disk_bytes)} per trainer, freed after the settlement",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(RUNTIME_BYTES + state_bytes(spec) + plan.working_bytes)} per trainer",
         "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
         f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "

@@ -52,7 +52,8 @@ class Storage:
         """Delete content, stop fetching it, and return the bytes freed. Blocks shared with other content stay."""
         root = Cid.parse(cid)
         # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
-        models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith("model/") and target == root]
+        removable = ("model/", "base-model/")
+        models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith(removable) and target == root]
         return self._store.discard(root, *models)
 
     def _pins(self) -> dict[Cid, tuple[str, Cid]]:

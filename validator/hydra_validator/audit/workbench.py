@@ -22,7 +22,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
-from hydra_node.protocol.jobs import accusations, deterrence, estimate, pace
+from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs, swarm_id
@@ -69,10 +69,10 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     """Download a job's inputs, unless they cannot fit this machine."""
     check_memory(spec, None)
     store = services.host.store
-    size = input_bytes(services.host.ipfs, spec)
-    missing = {Cid.parse(spec.dataset), Cid.parse(spec.program)} - {tags.read(store, pin)[1] for pin in store.pins()}
-    # The data of earlier jobs is never evicted for a new one.
-    if missing and estimate.validator_disk_bytes(spec, 2 * size) > free_disk(store):
+    inputs = disk.Inputs.of(spec, input_bytes(services.host.ipfs, spec))
+    unpinned = {inputs.dataset, inputs.program} - {tags.read(store, pin)[1] for pin in store.pins()}
+    # The data of earlier jobs is never evicted for a new one, which may share its base model with them.
+    if unpinned and estimate.validator_disk_bytes(spec, 2 * inputs.missing_bytes(store)) > free_disk(store):
         raise UnsuitableJobError("not enough disk space")
     pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 

@@ -6,6 +6,7 @@ The stream therefore depends on nothing but the base model: jobs with other adap
 and a machine downloads them once.
 """
 
+import errno
 import itertools
 import mmap
 import tempfile
@@ -69,14 +70,22 @@ def map_stream(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
         contents: Its files in order, which have `stream_bytes(entries)` bytes in all.
 
     Raises:
-        OSError: The disk is full. The variable TMPDIR selects another one.
+        OSError: The disk is full. This is no HydraError, which a validator could take for a fault of the job.
     """
     if not entries:
         return {}
-    with tempfile.TemporaryFile(prefix="hydra-weights-", dir=folder_on_disk()) as file:
-        file.writelines(contents)
-        file.flush()
-        stream = mmap.mmap(file.fileno(), stream_bytes(entries), access=mmap.ACCESS_READ)
+    folder = folder_on_disk() or tempfile.gettempdir()
+    size = stream_bytes(entries)
+    try:
+        with tempfile.TemporaryFile(prefix="hydra-weights-", dir=folder) as file:
+            file.writelines(contents)
+            file.flush()
+            stream = mmap.mmap(file.fileno(), size, access=mmap.ACCESS_READ)
+    except OSError as error:
+        if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+            raise
+        reason = f"{folder} has no room for the model's {size / 1e6:,.0f} MB of frozen weights"
+        raise OSError(error.errno, f"{reason} (TMPDIR selects another folder)") from error
     tensors = {}
     offset = 0
     for entry in entries:

@@ -1,18 +1,48 @@
-"""Keep a node within its disk quota, which covers the block store and the trainer's files."""
+"""Keep a node within its disk quota, which covers the block store and the trainer's files.
+
+A trainer keeps the frozen weights of its latest base models after their jobs. Blocks that are present are never
+fetched, so the next job on such a model needs nothing else to find them. They give way when a job needs their space.
+"""
 
 import contextlib
 import re
 import shutil
+import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import NamedTuple, Self
 
+from hydra_node.compute.engine.manifest import FROZEN_PREFIX
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import NotPinnedError
+from hydra_node.ipfs.errors import NotPinnedError, StorageError
+from hydra_node.ipfs.ipld import dag, unixfs
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
+CACHED_MODELS = 2  # each has fitted this machine's memory, which bounds their size
+MIN_CACHED_BYTES = 10**7  # smaller ones arrive in seconds, and would displace those that do not
 _INPUT_TAG = re.compile("training/([0-9]+)/")
+_CACHE_TAG = re.compile("base-model/([0-9]+)")  # with the time of its last use
+
+
+class Inputs(NamedTuple):
+    """A job's program and dataset, which have `nbytes` bytes together."""
+
+    program: Cid
+    dataset: Cid
+    nbytes: int
+
+    @classmethod
+    def of(cls, spec: TrainingSpec, nbytes: int) -> Self:
+        """Return the inputs that a spec names."""
+        return cls(Cid.parse(spec.program), Cid.parse(spec.dataset), nbytes)
+
+    def missing_bytes(self, store: BlockStore) -> int:
+        """Return how much is still to be downloaded. Blocking."""
+        return max(0, self.nbytes - sum(store.present_sizes([self.program, self.dataset])))
 
 
 def usage(store: BlockStore) -> int:
@@ -33,8 +63,35 @@ def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
                 store.unpin(pin)
 
 
-def require_room(store: BlockStore, needed: int) -> None:
-    """Raise HydraError unless `needed` more bytes fit on the disk and within the quota. Blocking."""
+def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -> None:
+    """Make room for `needed` bytes on the disk and within the quota, by deleting garbage and cached models. Blocking.
+
+    Args:
+        store: The node's block store.
+        needed: Includes all of the `inputs`.
+        inputs: What is already stored of them needs no further room, and is not evicted from the cache.
+
+    Raises:
+        HydraError: There is not enough room even so.
+    """
+
+    def check() -> None:
+        stored = inputs.nbytes - inputs.missing_bytes(store) if inputs else 0
+        _check_room(store, needed - stored)
+
+    with contextlib.suppress(HydraError):
+        return check()
+    wanted = _cid_of([*_frozen_files(store, inputs.program)]) if inputs else None
+    store.gc(grace_seconds=GRACE_SECONDS)
+    for pin, model in reversed(_cached_models(store)):
+        with contextlib.suppress(HydraError):
+            return check()
+        if model != wanted:
+            store.discard(pin)
+    return check()
+
+
+def _check_room(store: BlockStore, needed: int) -> None:
     free = shutil.disk_usage(store.directory).free
     if needed > free:
         raise HydraError(
@@ -43,9 +100,8 @@ def require_room(store: BlockStore, needed: int) -> None:
             remedy="free up space, choose another --data-dir, or choose a smaller job",
         )
     quota = store.quota
-    if quota is None or usage(store) + needed <= quota:
+    if quota is None:
         return
-    store.gc(grace_seconds=GRACE_SECONDS)
     used = usage(store)
     if used + needed > quota:
         raise HydraError(
@@ -56,7 +112,14 @@ def require_room(store: BlockStore, needed: int) -> None:
 
 
 def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
-    """Delete all that a trainer keeps for a job, except its metrics. Blocking, and safe to repeat after a crash."""
+    """Delete all that a trainer keeps for a job, except its metrics and its base model, which is cached.
+
+    Blocking, and safe to repeat after a crash.
+    """
+    for name, program in (tags.read(store, pin) for pin in store.pins()):
+        if name == f"training/{job_id}/program":
+            with contextlib.suppress(StorageError):  # the quota is used up, or another process was faster
+                _cache_model(store, program)
     folder = training / f"job-{job_id}"
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
@@ -64,3 +127,37 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
             shutil.rmtree(path)
         elif path.name != "metrics.jsonl":
             path.unlink()
+
+
+def _cache_model(store: BlockStore, program: Cid) -> None:
+    """Pin a program's frozen weights as the latest base model, and delete the models that this displaces."""
+    files = _frozen_files(store, program)
+    if sum(store.present_sizes(files)) < MIN_CACHED_BYTES:
+        return
+    earlier = _cached_models(store)
+    model = _cid_of([*files])
+    tag = tags.node(f"base-model/{time.time_ns()}", model)
+    store.put_all({model: dag.encode([*files]), _cid_of(tag): dag.encode(tag)})
+    store.pin(_cid_of(tag))
+    kept = [pin for pin, other in earlier if other != model][: CACHED_MODELS - 1]
+    store.discard(*(pin for pin, _ in earlier if pin not in kept))
+
+
+def _cached_models(store: BlockStore) -> list[tuple[Cid, Cid]]:
+    """Return the pin of each cached model and the CID of its list of files, from the latest to the oldest."""
+    found = []
+    for pin in store.pins():
+        name, model = tags.read(store, pin)
+        if match := _CACHE_TAG.fullmatch(name):
+            found.append((int(match[1]), pin, model))
+    found.sort(key=lambda each: each[0], reverse=True)
+    return [(pin, model) for _, pin, model in found]
+
+
+def _frozen_files(store: BlockStore, program: Cid) -> list[Cid]:
+    folder = unixfs.read_node(program, store.get(program))
+    return [link.cid for link in folder.links if link.name.startswith(FROZEN_PREFIX)]
+
+
+def _cid_of(node: dag.Node) -> Cid:
+    return Cid.of(Multicodec.DAG_CBOR, dag.encode(node))

@@ -115,7 +115,7 @@ class JobFinder:
                 continue
             try:
                 return await self._take(job_id)
-            except HydraError as error:
+            except (HydraError, OSError) as error:  # such as a disk that is too full for the weights
                 self.release(job_id)
                 if isinstance(error, CHAIN_OUTAGES):
                     raise
@@ -152,13 +152,13 @@ class JobFinder:
         return ChosenJob(job, speed)
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
-        """Check a job's terms, the stake and the disk, and return the size of the job's inputs."""
+        """Check a job's terms, the stake and the disk, and return the bytes of the job's inputs that are missing."""
         registration.release_ended(self.client)
         require_feasible(self.client, job_id, spec.steps * spec.global_batch)
         registration.require_stake(self.client, job_id, self.options.planned_stake(self.client))
-        size = input_bytes(self.host.ipfs, spec)
-        disk.require_room(self.host.store, trainer_disk_bytes(spec, size))
-        return size
+        inputs = disk.Inputs.of(spec, input_bytes(self.host.ipfs, spec))
+        disk.require_room(self.host.store, trainer_disk_bytes(spec, inputs.nbytes), inputs)
+        return inputs.missing_bytes(self.host.store)
 
     def _check_and_measure(self, job: TrainingJob) -> float:
         """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
@@ -191,11 +191,11 @@ class JobFinder:
                 await asyncio.to_thread(self_test.check, "cpu")
                 spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
                 size = await asyncio.to_thread(input_bytes, self.host.ipfs, spec)
+                inputs = disk.Inputs.of(spec, size)
                 if size > allowance:
                     continue
                 allowance -= size
-                # Twice the size, because the check before joining counts the download again.
-                await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, 2 * size))
+                await asyncio.to_thread(disk.require_room, self.host.store, trainer_disk_bytes(spec, size), inputs)
                 for name, cid in (("dataset", spec.dataset), ("program", spec.program)):
                     await asyncio.to_thread(pin, self.host.ipfs, Cid.parse(cid), size + _LINK_BYTES, tag, name)
                 text = f"job {job_id}: downloaded; waiting for validators to accept it"
