@@ -59,7 +59,7 @@ def _measure(engine: BrowserEngine, program: Program, turns: int) -> Iterator[tu
     engine.load(download)
     model = FlatModel.of(program)
     manifest = program.manifest
-    samples = random_samples(program, manifest.micro_batch, np.random.default_rng(1), shortest=manifest.buckets[-1])
+    samples = random_samples(program, manifest.buckets[-1].rows, np.random.default_rng(1), shortest=manifest.max_length)
     (batch,) = program.micro_batches(samples)
     if engine.digest(model.parameters, batch) != result_digest(model.micro_gradient(batch)):
         raise SystemExit("Chromium and the CPU executor computed different gradients")

@@ -1,6 +1,8 @@
 """A paid, audited fine-tuning job against plain transformers at equal samples.
 
-    python -m benchmarks.finetune --model MODEL --data PATH [--speed] [--json OUT] [--minutes N] [options of job create]
+    python -m benchmarks.finetune --model MODEL --data PATH [--speed | --trainer] [--json OUT] [--minutes N] [OPTIONS]
+
+OPTIONS are those of `job create`.
 
 The job runs through the command line on a private devnet: three honest trainers, of which one is killed and restarted,
 a cheating trainer and two validators, with mixed instruction sets and thread counts. The cheat flips one bit of each
@@ -15,6 +17,11 @@ is the L2 distance between the weights of `hydra` and `plain`, relative to how f
 With `--speed` there are no faults: two one-core trainers and a validator run a job that takes one core ten minutes.
 `seconds` and `cpu_seconds` of `hydra` run from `job create` to the export, and cover every process, the chain included.
 Those of `plain` cover loading, evaluating and training the model on one core, but not the imports.
+
+With `--trainer` there is no chain. One thread takes ten steps (`--measured-steps`) of a default job, of which only
+`--lora`, `--batch`, `--micro-batch` and `--max-length` can be changed. `hydra/2` and `hydra/4` are the sums over two
+and four trainers, each of which reads an equal share, computes its gradient and updates the weights. `plain` takes the
+whole step. `computed_per_real_token` shows the padding, and `sponsor` the time to trace, check and store the program.
 
 Results are written as they arrive; logs and the model stay in a `.files` folder beside them. Exits with status 1 if a
 check fails. The size of the job follows from a speed measurement, so the machine should be otherwise idle.
@@ -31,7 +38,7 @@ from typing import Any
 import torch
 from rich.console import Console
 
-from benchmarks.support import result
+from benchmarks.support import result, trainer_cost
 from benchmarks.support.stopwatch import Stopwatch
 from examples.demo import finetune_job, program, workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
@@ -53,6 +60,7 @@ AUDIT_RATE = 0.5  # the job has few steps, and the cheat must be caught in the f
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA"}
 MAX_CPU_RATIO = 1.75
+MAX_TRAINER_RATIO = 1.1
 MAX_SECONDS_BEFORE, MAX_SECONDS_AFTER = 45, 20
 
 
@@ -123,6 +131,28 @@ async def run_without_faults(folder: Path, options: Sequence[str], minutes: floa
         return await export(cluster, outcome)
 
 
+def measure_trainer(folder: Path, model: str, data: str, given: Sequence[str], report: Report) -> None:
+    torch.set_num_threads(1)
+    trainer_cost.measure(folder, model, data, given, add=report.add, note=report.note)
+    ratio = max(row["median"] for row in report.rows if row["metric"] == "cpu_ratio")
+    report.checks[f"at most {MAX_TRAINER_RATIO} times the CPU time for each sample"] = ratio <= MAX_TRAINER_RATIO
+
+
+def measure_job(folder: Path, arguments: argparse.Namespace, given: Sequence[str], report: Report) -> None:
+    _, options = finetune_job.model_options(arguments.model, given, report.note, full=not arguments.speed)
+    options = ["--data", arguments.data, *options]
+    if arguments.speed:
+        torch.set_num_threads(1)
+        data = program.run(run_without_faults(folder, options, arguments.minutes or 10, report))
+    else:
+        data = program.run(run_job(folder, options, arguments.minutes or 15, report))
+    report.add("hydra", **report.stopwatch.figures())
+    report.details |= {"spec": data.spec.to_dict(), "held_out": len(data.held_out)}
+    report.checks |= compare(folder, data, report.add, report.note)
+    if arguments.speed:
+        check_speed(report)
+
+
 def check_speed(report: Report) -> None:
     hydra = report.stopwatch.figures()
     plain = {row["metric"]: row["median"] for row in report.rows if row["contender"] == "plain"}
@@ -174,29 +204,23 @@ def main() -> int:
     parser.add_argument("--data", required=True, help="as for job create")
     parser.add_argument("--json", type=Path, default=Path("build/bench-finetune.json"), help="result file")
     parser.add_argument("--minutes", type=float, help="approximate duration (15); with --speed, that of plain (10)")
-    parser.add_argument("--speed", action="store_true", help="inject no faults, and compare the time with one core's")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--trainer", action="store_true", help="compare only what a sample costs a trainer")
+    mode.add_argument("--speed", action="store_true", help="inject no faults, and compare the time with one core's")
     arguments, given = parser.parse_known_args()
     allocator.retain_freed_memory()
     report = Report(arguments.json, model=arguments.model, data=Path(arguments.data).name)
     with workspace.locked(arguments.json) as folder:
         report.checks["completed"] = False
         report.save()
-        _, options = finetune_job.model_options(arguments.model, given, report.note, full=not arguments.speed)
-        options = ["--data", arguments.data, *options]
-        if arguments.speed:
-            torch.set_num_threads(1)
-            data = program.run(run_without_faults(folder, options, arguments.minutes or 10, report))
+        if arguments.trainer:
+            measure_trainer(folder, arguments.model, arguments.data, given, report)
         else:
-            data = program.run(run_job(folder, options, arguments.minutes or 15, report))
-        report.add("hydra", **report.stopwatch.figures())
-        report.details |= {"spec": data.spec.to_dict(), "held_out": len(data.held_out)}
-        report.checks |= compare(folder, data, report.add, report.note)
-        if arguments.speed:
-            check_speed(report)
+            measure_job(folder, arguments, given, report)
         report.checks["completed"] = True
         report.save()
     for row in sorted(report.rows, key=lambda row: row["metric"]):
-        print(f"{row['metric']:<24} {row['contender']:<6} {row['median']:>10.5g} {row['unit']}")
+        print(f"{row['metric']:<24} {row['contender']:<7} {row['median']:>10.5g} {row['unit']}")
     for name, passed in report.checks.items():
         print(f"{'passed' if passed else 'FAILED'}: {name}")
     return 0 if all(report.checks.values()) else 1

@@ -28,6 +28,7 @@ from benchmarks.support import result
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import MAX_OPERATIONS, load_program
 from hydra_node.compute.optim.optimizers import Optimizer
@@ -80,7 +81,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
     module = base_model.select_trainable(model, TransformersRecipe(Task.CAUSAL_LM, lora=RANK)).eval()
     tokens = Feed(name="input", dtype="int32", minimum=0, maximum=vocabulary - 1, padding=PADDING)
     feeds = [tokens, token_label_feed(vocabulary)]
-    traced = packaging.trace(module, LanguageModeling.loss, feeds, micro_batch=1, buckets=[options.tokens])
+    traced = packaging.trace(module, LanguageModeling.loss, feeds, [Bucket.of(options.tokens, rows=1)])
     if options.memory:
         plan = traced.fastest_plan(Budget(options.memory * 1e9))
     else:

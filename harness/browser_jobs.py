@@ -76,7 +76,7 @@ def _image_loss(model, batch):
 
 def random_samples(program: Program, count: int, random: np.random.Generator, *, shortest: int = 2) -> Samples:
     """Return valid samples for a program's feeds. Their sequences have at least `shortest` elements."""
-    longest = program.manifest.buckets[-1]
+    longest = program.manifest.max_length
     lengths = random.integers(shortest, longest + 1, count) if longest else None
     tensors = {}
     for feed in program.manifest.feeds:

@@ -1,6 +1,6 @@
 """The samples that a settled job trained on, so that a baseline can train on the same batches."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
@@ -39,7 +39,7 @@ class JobData(NamedTuple):
     max_length: int
     adapters: dict[str, NDArray[np.float32]]
     columns: Sequence[Column]
-    batches: list[list[tuple[Row, int]]]
+    batches: Iterable[list[tuple[Row, int]]]
     held_out: list[tuple[Row, int]]
 
 
@@ -52,6 +52,14 @@ async def export(cluster: Cluster, outcome: Outcome) -> JobData:
 
 def read_job(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome, initial: Path) -> JobData:
     """Save a job's initial model into the new folder `initial`, and return the data that the job used. Blocking."""
+    steps = ([part for peer in step.contributors for part in step.ranges.get(peer, ())] for step in outcome.steps)
+    return read_steps(ipfs, spec, steps, initial)
+
+
+def read_steps(
+    ipfs: IpfsClient, spec: TrainingSpec, steps: Iterable[Iterable[tuple[int, int]]], initial: Path
+) -> JobData:
+    """Like `read_job`, given the ranges of sampler positions that each step trains on."""
     program = open_program(ipfs, spec)
     parameters = program.read_parameters()
     initial.mkdir()
@@ -65,9 +73,8 @@ def read_job(ipfs: IpfsClient, spec: TrainingSpec, outcome: Outcome, initial: Pa
     origins = np.arange(len(source))
     rows = dict(zip(origins, source.take(origins), strict=True))
     sampler = Sampler(spec.seed, len(train))
-    ranges = ([part for peer in step.contributors for part in step.ranges.get(peer, ())] for step in outcome.steps)
     *batches, held_out = (
         [(rows[row], int(index)) for row, index in zip(each.tensors["row"], each.tensors["index"], strict=True)]
-        for each in (*(train.draw(sampler, step) for step in ranges), *validation.batches(len(validation)))
+        for each in (*(train.draw(sampler, step) for step in steps), *validation.batches(len(validation)))
     )
-    return JobData(spec, recipe, program.manifest.buckets[-1], adapters, source.columns, batches, held_out)
+    return JobData(spec, recipe, program.manifest.max_length, adapters, source.columns, batches, held_out)

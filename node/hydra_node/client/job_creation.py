@@ -375,7 +375,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; all rows become public",
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
-        f"({epochs:.3g} epochs) in micro-batches of {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
         f"({check.samples} samples in {check.micro_batches} micro-batches)",

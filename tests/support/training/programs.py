@@ -14,6 +14,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Graphs, Program, load_program, write_program
 from hydra_node.compute.exact import seeding, tracing
@@ -76,7 +77,7 @@ def trace_program(
         counts = write_program(
             Path(folder),
             feeds=feeds,
-            micro_batch=micro_batch,
+            buckets=[Bucket.of(length, micro_batch) for length in buckets],
             graphs=graphs,
             trainable=trainable,
             frozen=frozen | constants,

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
+import numpy as np
 
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
@@ -132,17 +133,10 @@ def _check_window(spec: TrainingSpec, samples_per_s: float, window: int) -> None
 
 
 def _mean_operations(ipfs: IpfsClient, job: TrainingJob) -> float:
-    """Check every sample that the job trains on, and return the counted operations of a sample's gradient.
-
-    Timing a few samples would miss rare ones that select a costly graph.
-    """
-    program = job.program
-    operations = samples = 0
-    for batch in open_samples(ipfs, program).scan(job.spec):
-        for micro_batch in program.micro_batches(batch):
-            operations += program.graphs[micro_batch.bucket].gradient.operations * micro_batch.samples
-        samples += len(batch)
-    return operations / (samples * program.manifest.micro_batch)
+    """Check every sample that the job trains on, and return `profiler.mean_operations`."""
+    batches = open_samples(ipfs, job.program).scan(job.spec)
+    lengths = np.concatenate([batch.lengths_or_zeros().astype(np.int32) for batch in batches])
+    return profiler.mean_operations(job.program, lengths)
 
 
 # Following
@@ -365,4 +359,4 @@ def trace(setting: Setting, step: int, digest: bytes, seed: bytes) -> bytes | No
     stop = min(position + job.program.manifest.micro_batch, positions)
     samples = job.samples.draw(Sampler(job.spec.seed, len(job.samples)), [(position, stop)])
     loaded.model.load(state.parameters)
-    return loaded.model.gradient(samples).trace.tobytes()
+    return loaded.model.gradient(job.program.first_micro_batch(samples)).trace.tobytes()

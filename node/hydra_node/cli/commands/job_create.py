@@ -79,7 +79,7 @@ def create(
     epochs: Annotated[float | None, typer.Option(help="Passes over the data.", min=1e-9, max=1e5)] = None,
     steps: Annotated[int | None, typer.Option(help="Optimizer steps, instead of --epochs.", min=1)] = None,
     batch: Annotated[int | None, typer.Option(help="Global batch size.", min=1)] = None,
-    micro_batch: Annotated[int | None, typer.Option(help="Samples computed at once.", min=1, max=1024)] = None,
+    micro_batch: Annotated[int | None, typer.Option(help="Most samples computed at once.", min=1, max=1024)] = None,
     lr: Annotated[float | None, typer.Option(help="Peak learning rate.", min=1e-12, max=10)] = None,
     max_length: Annotated[int | None, typer.Option(help="Maximum tokens per sample.", min=4)] = None,
     memory: Annotated[float, typer.Option(help="GB of the smallest machine to fit.", min=0.1)] = DEFAULT_MEMORY,

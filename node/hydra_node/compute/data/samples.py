@@ -107,6 +107,12 @@ class Samples(SampleSource):
     def __len__(self) -> int:
         return len(next(iter(self.tensors.values())))
 
+    def lengths_or_zeros(self) -> Indices:
+        """Return `lengths` or, if no feed has a variable length, zeros of shape (N,)."""
+        if self.lengths is None:
+            return np.zeros(len(self), np.int64)
+        return self.lengths
+
     def read_all(self) -> Samples:
         return self
 

@@ -1,10 +1,13 @@
 """`program.json`: what a program's graphs read and compute, and the names of its files."""
 
 import math
-from collections.abc import Iterable
-from typing import Annotated
+from array import array
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Annotated, Self
 
+import numpy as np
 from msgspec import Meta
+from numpy.typing import NDArray
 
 from hydra_node.compute.data.feeds import Dimension, Feed, Name
 from hydra_node.compute.exact.graph import MAX_NAME_LENGTH, DType, TensorType
@@ -18,7 +21,7 @@ FROZEN_PREFIX = "frozen-"
 MAX_MICRO_BATCH = 1024
 MAX_BUCKETS = 32
 NO_SEQUENCES = 0
-"""The only bucket of a program whose feeds all have a fixed shape."""
+"""The length of the only bucket of a program whose feeds all have a fixed shape."""
 
 
 class Parameter(Document, frozen=True, kw_only=True):
@@ -67,6 +70,58 @@ class FrozenTensor(Document, frozen=True, kw_only=True):
         return TensorType(self.dtype, self.shape)
 
 
+class Bucket(Document, frozen=True, kw_only=True):
+    """A shape of micro-batches, which has its own pair of graphs.
+
+    Attributes:
+        length: The length to which sequences are padded. It also names the bucket.
+        rows: The samples that its graphs process at once.
+        cost: The sponsor's estimate of the time of one micro-batch, in any unit. It only steers `cut`.
+    """
+
+    length: Annotated[int, Meta(ge=0, le=1 << 20)]
+    rows: Annotated[int, Meta(ge=1, le=MAX_MICRO_BATCH)]
+    cost: Annotated[int, Meta(ge=1, le=1 << 31)]
+
+    @classmethod
+    def of(cls, length: int, rows: int) -> Self:
+        """Return a bucket that costs one unit for each of its tokens or, without sequences, for each row."""
+        return cls(length=length, rows=rows, cost=rows * max(1, length))
+
+
+def cut(buckets: Sequence[Bucket], lengths: NDArray[np.integer]) -> Iterator[tuple[Bucket, slice]]:
+    """Cut samples into the micro-batches that cost the least in total, by dynamic programming.
+
+    The bits of a gradient depend on the result, so this rule is part of the protocol (docs/reference/training.md).
+
+    Args:
+        buckets: In ascending order of length.
+        lengths: Those of the samples, in ascending order. The last bucket must hold the longest.
+
+    Yields:
+        The bucket and the samples of each micro-batch, from the shortest.
+    """
+    fitting = np.searchsorted(lengths, [bucket.length for bucket in buckets], side="right").tolist()
+    cheapest = array("q", [0]) * (len(lengths) + 1)  # the cost of all samples from each position on
+
+    def best_micro_batch(start: int) -> tuple[int, int, int]:
+        """Return the cost from `start` on, and the index of the first bucket and where its samples stop."""
+        options = []
+        for index, bucket in enumerate(buckets):
+            stop = min(start + bucket.rows, fitting[index])  # leaving a row empty never makes the rest cheaper
+            if stop > start:
+                options.append((bucket.cost + cheapest[stop], index, stop))
+        return min(options)
+
+    for start in reversed(range(len(lengths))):
+        cheapest[start], _, _ = best_micro_batch(start)
+    start = 0
+    while start < len(lengths):
+        _, index, stop = best_micro_batch(start)
+        yield buckets[index], slice(start, stop)
+        start = stop
+
+
 class ProgramManifest(Document, frozen=True, kw_only=True):
     """The interface of a program's graphs.
 
@@ -75,8 +130,7 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
         frozen: The other tensors, in the order in which they are stored.
         cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
         feeds: The dataset columns that the graphs read.
-        micro_batch: Samples that a graph processes at once. It affects the bits of a gradient, so the job fixes it.
-        buckets: The lengths to which sequences are padded, in ascending order. Each has its own pair of graphs.
+        buckets: The shapes of micro-batches, in ascending order of length.
         targets_per_sample: The constant that divides each sample's loss, such as the mean number of predicted tokens.
     """
 
@@ -84,18 +138,18 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
     frozen: Annotated[tuple[FrozenTensor, ...], Meta(max_length=1 << 16)] = ()
     cache_weights: bool = True
     feeds: Annotated[tuple[Feed, ...], Meta(min_length=1, max_length=64)]
-    micro_batch: Annotated[int, Meta(ge=1, le=MAX_MICRO_BATCH)]
-    buckets: Annotated[tuple[Annotated[int, Meta(ge=0, le=1 << 20)], ...], Meta(min_length=1, max_length=MAX_BUCKETS)]
+    buckets: Annotated[tuple[Bucket, ...], Meta(min_length=1, max_length=MAX_BUCKETS)]
     targets_per_sample: Annotated[float, Meta(ge=1.0, le=1 << 24)] = 1.0
 
     def _validate(self) -> None:
         for group in (self.parameters, self.frozen, self.feeds):
             if len({each.name for each in group}) < len(group):
                 raise ValueError("two parameters, frozen tensors or feeds have the same name")
-        if list(self.buckets) != sorted(set(self.buckets)):
+        lengths = [bucket.length for bucket in self.buckets]
+        if lengths != sorted(set(lengths)):
             raise ValueError("the buckets are not in ascending order")
-        if not any(feed.is_sequence for feed in self.feeds) and self.buckets != (NO_SEQUENCES,):
-            raise ValueError(f"without sequences, the only bucket is {NO_SEQUENCES}")
+        if not any(feed.is_sequence for feed in self.feeds) and lengths != [NO_SEQUENCES]:
+            raise ValueError(f"without sequences, the only bucket has the length {NO_SEQUENCES}")
 
     @property
     def encodings(self) -> dict[str, Encoding]:
@@ -103,9 +157,27 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
         return {tensor.name: tensor.encoding for tensor in self.frozen}
 
     @property
+    def max_length(self) -> int:
+        """The most elements that a sequence may have."""
+        return self.buckets[-1].length
+
+    @property
+    def micro_batch(self) -> int:
+        """The most samples that a micro-batch holds."""
+        return max(bucket.rows for bucket in self.buckets)
+
+    @property
+    def granularity(self) -> int:
+        """The number of samples whose multiples make the best local batches.
+
+        It is exact for a single bucket. With several, the longest has many rows only if samples often fill them.
+        """
+        return self.buckets[-1].rows
+
+    @property
     def sample_bytes(self) -> int:
         """The size of the longest sample after collation."""
-        return sample_bytes(self.feeds, self.buckets[-1])
+        return sample_bytes(self.feeds, self.max_length)
 
 
 def sample_bytes(feeds: Iterable[Feed], length: int) -> int:

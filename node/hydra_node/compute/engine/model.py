@@ -155,11 +155,11 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
 def first_gradient(model: FlatModel, samples: SampleSource) -> str:
     """Return the digest that a spec states as `first_gradient`, given the initial weights and the training split.
 
-    It is the BLAKE3 hash, in hexadecimal, of the gradient of the first `micro_batch` samples in the job's order.
+    It is the BLAKE3 hash, in hexadecimal, of the gradient of the first micro-batch of the job's first samples.
     """
     program = model.program
     batch = samples.draw_first(program.spec, program.manifest.micro_batch)
-    return blake3(raw(model.gradient(batch).vector)).hexdigest()
+    return blake3(raw(model.gradient(program.first_micro_batch(batch)).vector)).hexdigest()
 
 
 def check_first_gradient(model: FlatModel, samples: SampleSource) -> None:

@@ -8,9 +8,11 @@ from functools import partial
 
 import numpy as np
 import psutil
+from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.execution import memory_bytes
@@ -114,7 +116,7 @@ def measure(model: FlatModel, samples: SampleSource) -> float:
     model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
     order = Sampler(spec.seed, len(samples))
     random = np.random.default_rng()
-    count = min(model.program.manifest.micro_batch, largest)
+    count = min(model.program.manifest.granularity, largest)
     while True:
         # The sponsor could put short samples at any positions that it can predict.
         positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
@@ -125,6 +127,30 @@ def measure(model: FlatModel, samples: SampleSource) -> float:
         if busy >= MEASURE_SECONDS / 2 or count >= largest:
             return 1 / max(busy / count + overhead, 1e-9)
         count = min(2 * count, largest)
+
+
+def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
+    """Bound the counted operations of a sample's gradient if one trainer computes each step, without running anything.
+
+    Timing a few samples would miss rare ones that select a costly graph. The sponsor also states the costs by which
+    buckets are selected, and could hide a costly graph in one that only some local batches select. So every unit of
+    stated cost is charged at the rate of the graph that understates it most. No part of a step costs more than the
+    whole, so the bound for a step also holds for each contribution to it.
+
+    Args:
+        program: A stranger's program.
+        lengths: Those of all samples that the job trains on; zeros without sequences.
+    """
+    spec, buckets = program.spec, program.manifest.buckets
+    rate = max(program.graphs[bucket.length].gradient.operations / bucket.cost for bucket in buckets)
+    size = math.ceil(spec.global_batch / spec.inner_steps)
+    # In the sponsor's order, long samples could share micro-batches that they will not share in training.
+    shuffled = np.random.default_rng().permutation(lengths)
+    cost = 0
+    for start in range(0, len(shuffled), size):
+        batch = np.sort(shuffled[start : start + size])
+        cost += sum(bucket.cost for bucket, _ in cut(buckets, batch))
+    return rate * cost / len(lengths)
 
 
 def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:

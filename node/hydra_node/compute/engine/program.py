@@ -4,7 +4,6 @@ A program is a folder of data that the sponsor traced (see docs/reference/traini
 `load_program` checks it against the spec, so running it costs at most its counted operations and memory.
 """
 
-import bisect
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,7 +20,9 @@ from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
     MANIFEST_FILE,
     TRAINABLE_PREFIX,
+    Bucket,
     ProgramManifest,
+    cut,
     evaluation_file,
     gradient_file,
 )
@@ -62,7 +63,7 @@ class Graphs(NamedTuple):
     Attributes:
         gradient: Computes "gradient/<name>" for each parameter, and the weighted sum "loss" of shape ().
             `write_program` adds the execution trace, "trace".
-        evaluation: Computes "loss", and optionally "correct" and "targets", each of shape (micro_batch,).
+        evaluation: Computes "loss", and optionally "correct" and "targets", each of shape (rows,).
     """
 
     gradient: Graph
@@ -73,7 +74,7 @@ class MicroBatch(NamedTuple):
     """The samples of one run of a graph.
 
     Attributes:
-        bucket: Selects the graphs.
+        bucket: The length of its bucket, which selects the graphs.
         inputs: "batch/<name>" for each feed, "weight" and "key", each with one row per slot of the micro-batch.
         samples: The number of leading rows that hold real samples. The others have a weight of zero.
     """
@@ -98,7 +99,7 @@ class Program:
     Attributes:
         spec: The job's spec.
         manifest: The contents of `program.json`.
-        graphs: The graphs of each bucket.
+        graphs: The graphs of each bucket, by its length.
         files: All files of the folder, by name.
     """
 
@@ -156,42 +157,43 @@ class Program:
 
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
-        return collate(self.manifest.feeds, self.manifest.buckets[-1], columns, rows)
+        return collate(self.manifest.feeds, self.manifest.max_length, columns, rows)
 
     def micro_batches(self, samples: Samples) -> Iterator[MicroBatch]:
         """Cut samples into micro-batches, in the order in which their gradients are added.
 
-        Samples are sorted by length, so that little is padded. The weights make the sum over all micro-batches the mean
-        loss per target.
+        Samples are sorted by length and `cut` into the cheapest buckets. The weights make the sum over all
+        micro-batches the mean loss per target.
         """
-        order = np.arange(len(samples))
-        if samples.lengths is not None:
-            order = np.argsort(samples.lengths, kind="stable")
-        size = self.manifest.micro_batch
-        for start in range(0, len(samples), size):
-            chosen = order[start : start + size]
-            slots = np.full(size, chosen[0])
+        lengths = samples.lengths_or_zeros()
+        order = np.argsort(lengths, kind="stable")
+        for bucket, part in cut(self.manifest.buckets, lengths[order]):
+            chosen = order[part]
+            slots = np.full(bucket.rows, chosen[0])
             slots[: len(chosen)] = chosen
-            weights = np.zeros(size, np.float32)
+            weights = np.zeros(bucket.rows, np.float32)
             weights[: len(chosen)] = 1 / (len(samples) * self.manifest.targets_per_sample)
-            bucket, inputs = self._inputs(samples.take(slots))
-            yield MicroBatch(bucket, inputs | {"weight": weights}, len(chosen))
+            inputs = self._inputs(samples.take(slots), bucket.length)
+            yield MicroBatch(bucket.length, inputs | {"weight": weights}, len(chosen))
 
-    def _inputs(self, samples: Samples) -> tuple[int, dict[str, Array]]:
-        """Return the smallest bucket that holds the samples, and their tensors and keys in its shapes."""
-        buckets = self.manifest.buckets
-        bucket = buckets[0]
-        if samples.lengths is not None:
-            bucket = buckets[bisect.bisect_left(buckets, int(samples.lengths.max()))]
+    def first_micro_batch(self, samples: Samples) -> Samples:
+        """Return the samples that come first in `micro_batches`, whose gradient takes one run of one graph."""
+        lengths = samples.lengths_or_zeros()
+        order = np.argsort(lengths, kind="stable")
+        _, part = next(cut(self.manifest.buckets, lengths[order]))
+        return samples.take(order[part])
+
+    def _inputs(self, samples: Samples, length: int) -> dict[str, Array]:
+        """Return the samples' keys and tensors, with sequences padded to `length`."""
         inputs: dict[str, Array] = {"key": np.zeros(len(samples), np.int32)}
         if samples.keys is not None:
             inputs["key"] = samples.keys.astype(np.uint32).view(np.int32)
         for feed in self.manifest.feeds:
             tensor = samples.tensors[feed.name]
             if feed.is_sequence:
-                tensor = feed.pad(tensor, bucket)
+                tensor = feed.pad(tensor, length)
             inputs[f"batch/{feed.name}"] = np.ascontiguousarray(tensor)
-        return bucket, inputs
+        return inputs
 
     def _shards(self, *prefixes: str) -> list[ProgramFile]:
         return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]
@@ -219,8 +221,9 @@ def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
     _check_frozen(spec, manifest, by_name)
 
     graphs = _read_graphs(manifest, by_name)
-    for bucket, pair in graphs.items():
-        _check_outputs(manifest, pair)
+    for bucket in manifest.buckets:
+        pair = graphs[bucket.length]
+        _check_outputs(manifest, bucket, pair)
         input_types = _input_types(manifest, bucket)
         for graph in pair:
             _check_inputs(graph, input_types)
@@ -234,7 +237,7 @@ def write_program(
     folder: Path,
     *,
     feeds: Sequence[Feed],
-    micro_batch: int,
+    buckets: Sequence[Bucket],
     graphs: Mapping[int, Graphs],
     trainable: Mapping[str, Array],
     frozen: Mapping[str, Frozen],
@@ -248,8 +251,8 @@ def write_program(
     Args:
         folder: Receives the files.
         feeds: The dataset columns that the graphs read.
-        micro_batch: The batch size at which the graphs were traced.
-        graphs: The graphs by the length of their sequences, or under the single key 0 if there are no sequences.
+        buckets: The shapes at which the graphs were traced.
+        graphs: The graphs of each bucket, by its length.
         trainable: Float32 initial weights by input name ("state/<name>"), in the order of the flat vector.
         frozen: The other weights and the graphs' constants, by input name.
         encodings: How to store those that should take fewer than 32 bits; see `weights.encode`.
@@ -268,7 +271,7 @@ def write_program(
         for name, tensor in trainable.items()
     ]
     entries = frozen_files.describe(frozen, encodings or {})
-    fields = {"parameters": parameters, "feeds": feeds, "micro_batch": micro_batch, "buckets": sorted(graphs)}
+    fields: dict[str, object] = {"parameters": parameters, "feeds": feeds, "buckets": buckets}
     fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
     try:
         manifest = ProgramManifest.from_dict(fields)
@@ -349,11 +352,11 @@ def _read_graphs(manifest: ProgramManifest, files: Mapping[str, ProgramFile]) ->
     remaining = MAX_GRAPH_BYTES
     for bucket in manifest.buckets:
         pair = []
-        for name in (gradient_file(bucket), evaluation_file(bucket)):
+        for name in (gradient_file(bucket.length), evaluation_file(bucket.length)):
             document = _read(files, name, remaining)
             remaining -= len(document)
             pair.append(_parse_graph(name, document))
-        graphs[bucket] = Graphs(*pair)
+        graphs[bucket.length] = Graphs(*pair)
     return graphs
 
 
@@ -375,12 +378,12 @@ def _check_operations(what: str, operations: int) -> None:
         )
 
 
-def _input_types(manifest: ProgramManifest, bucket: int) -> dict[str, TensorType]:
+def _input_types(manifest: ProgramManifest, bucket: Bucket) -> dict[str, TensorType]:
     """Return the inputs that a bucket's graphs may read."""
-    rows = manifest.micro_batch
+    rows = bucket.rows
     types: dict[str, TensorType] = {"weight": TensorType(DType.FLOAT, (rows,)), "key": TensorType(DType.INT, (rows,))}
     for feed in manifest.feeds:
-        types[f"batch/{feed.name}"] = TensorType(DType(feed.dtype), (rows, *feed.sample_shape(bucket)))
+        types[f"batch/{feed.name}"] = TensorType(DType(feed.dtype), (rows, *feed.sample_shape(bucket.length)))
     for parameter in manifest.parameters:
         types[f"state/{parameter.name}"] = TensorType(DType.FLOAT, parameter.shape)
     for tensor in manifest.frozen:
@@ -397,7 +400,7 @@ def _check_inputs(graph: Graph, input_types: Mapping[str, TensorType]) -> None:
         _check_type(f"the input {name!r}", found, input_types[name])
 
 
-def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:
+def _check_outputs(manifest: ProgramManifest, bucket: Bucket, graphs: Graphs) -> None:
     expected = {f"gradient/{parameter.name}": parameter.shape for parameter in manifest.parameters}
     expected["loss"] = ()
     expected["trace"] = (TRACE_SIZE,)
@@ -409,7 +412,7 @@ def _check_outputs(manifest: ProgramManifest, graphs: Graphs) -> None:
         _check_type(f"the output {name!r}", outputs[name], TensorType(DType.FLOAT, shape))
 
     scores = graphs.evaluation.output_types
-    per_sample = all(score.shape == (manifest.micro_batch,) for score in scores.values())
+    per_sample = all(score.shape == (bucket.rows,) for score in scores.values())
     if "loss" not in scores or not scores.keys() <= set(SCORES) or not per_sample:
         raise HydraError(
             "an evaluation graph has invalid outputs",

@@ -131,7 +131,7 @@ class TrainingWorkload:
         self._closed = False
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.micro_batch * spec.inner_steps)
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity * spec.inner_steps)
         self._model = build_model_within_memory(
             program, self._options.device, self._options.memory_limit, threads=self._options.threads
         )
@@ -209,8 +209,8 @@ class TrainingWorkload:
         if not count:
             return Telemetry(0, 0.0, self._wait_seconds, self._apply_seconds + spent)
         batches = inner_batches(self.spec, count)
-        micro_batch = self._model.program.manifest.micro_batch
-        padded = sum(math.ceil(len(batch) / micro_batch) * micro_batch for batch in batches)
+        granularity = self._model.program.manifest.granularity
+        padded = sum(math.ceil(len(batch) / granularity) * granularity for batch in batches)
         fixed = self._overhead_seconds * len(batches)
         if self.spec.local and timing.cpu:
             overhead = min(fixed * spent / timing.cpu, MAX_LOCAL_OVERHEAD * spent)

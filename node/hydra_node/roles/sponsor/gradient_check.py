@@ -12,9 +12,10 @@ from typing import NamedTuple
 import numpy as np
 import torch
 
-from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import MicroBatch, Program
 from hydra_node.compute.exact import tracing
@@ -112,7 +113,7 @@ def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Progr
     With 1% of positives, a ranking loss mixes no samples in most small batches, but in nearly every real step.
     """
     size = program.manifest.micro_batch
-    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.buckets[-1]))
+    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.max_length))
     wanted = max(CANDIDATES, program.spec.global_batch)
     count = min(wanted, affordable, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
     if count <= size:
@@ -138,22 +139,27 @@ def _choose_samples(program: Program, train: SampleSource) -> Samples:
     size = program.manifest.micro_batch
     affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
     candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
-    buckets = [batch.bucket for batch in program.micro_batches(candidates)]
+    micro_batches = list(cut(program.manifest.buckets, candidates.lengths_or_zeros()))
+    buckets = [bucket.length for bucket, _ in micro_batches]
+    rows = [np.arange(part.start, part.stop) for _, part in micro_batches]
 
     random = np.random.default_rng(0)
     queues = [random.permutation(np.flatnonzero(np.equal(buckets, each))) for each in sorted(set(buckets))]
     turns = [int(number) for turn in zip_longest(*queues) for number in turn if number is not None]
     chosen = turns[: max(3, len(queues), ENOUGH_SAMPLES // size)]
-    while len(chosen) > 2 and _operations(program, len(chosen) * size, buckets[max(chosen)]) > MAX_OPERATIONS:
+    while len(chosen) > 2:
+        count = sum(len(rows[number]) for number in chosen)
+        if _operations(program, count, buckets[max(chosen)]) <= MAX_OPERATIONS:
+            break
         chosen.pop()
 
-    rows: list[Indices] = [np.arange(size) + number * size for number in sorted(chosen)]
-    rows[-1] = rows[-1][size // 2 :]
-    return candidates.take(np.concatenate(rows))
+    *full, last = (rows[number] for number in sorted(chosen))
+    return candidates.take(np.concatenate([*full, last[len(last) // 2 :]]))
 
 
 def _operations(program: Program, samples: int, bucket: int) -> float:
-    return program.graphs[bucket].gradient.operations * samples / program.manifest.micro_batch
+    rows = next(each.rows for each in program.manifest.buckets if each.length == bucket)
+    return program.graphs[bucket].gradient.operations * samples / rows
 
 
 def _frozen_of_module(program: Program, drafted: Draft) -> dict[str, Frozen]:

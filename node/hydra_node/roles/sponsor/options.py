@@ -45,7 +45,7 @@ class TrainingOptions:
         epochs: Passes over the data.
         steps: Optimizer steps, instead of `epochs`.
         batch: Samples in each optimizer step, over all trainers.
-        micro_batch: Samples that a trainer computes at once.
+        micro_batch: The most samples that a trainer computes at once.
         lr: The peak learning rate of AdamW.
         max_length: The most tokens in a sample.
         memory: The memory of the smallest machine that should fit the job, in GB.

@@ -1,10 +1,9 @@
 """From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
-import bisect
 import contextlib
 import tempfile
-from collections import Counter, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
@@ -14,7 +13,7 @@ import msgspec
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.manifest import sample_bytes
+from hydra_node.compute.engine.manifest import Bucket, sample_bytes
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.exact.weights import Encoding
@@ -25,8 +24,8 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
-from hydra_node.roles.sponsor import networks, packaging
-from hydra_node.roles.sponsor.draft import Draft, count_trainable
+from hydra_node.roles.sponsor import buckets, networks, packaging
+from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.gradient_check import GradientCheck, check_gradient
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.memory_plan import Budget
@@ -35,6 +34,7 @@ from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel, Transformer
 from hydra_node.system.filesystem import folder_on_disk
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
+BROWSER_OVERHEAD_TOKENS = 64  # a browser downloads the weights and uploads a gradient for every micro-batch
 
 
 class JobPlan(NamedTuple):
@@ -44,7 +44,7 @@ class JobPlan(NamedTuple):
         spec: The complete spec.
         train: Number of training samples.
         validation: Number of validation samples.
-        micro_batch: Samples that a trainer computes at once.
+        micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
         input_bytes: Size of the program and the dataset.
@@ -108,12 +108,10 @@ def store(
         InvalidSpecError: An option is outside the limits of a spec.
     """
     share = drafted.schedule["global_batch"] / options.min_trainers
-    micro_batch = options.micro_batch or _micro_batch(drafted, share)
-    lengths = packaging.micro_batch_lengths(drafted.lengths, share, micro_batch)
-    buckets = packaging.choose_buckets(lengths)
+    shapes = _choose_buckets(drafted, options, share)
     with _naming_the_architecture(drafted):
-        traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, micro_batch=micro_batch, buckets=buckets)
-    plan = traced.fastest_plan(_budget(drafted, options, traced, lengths))
+        traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
+    plan = traced.fastest_plan(_budget(drafted, options, shapes, share))
     with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:
         folder = Path(name)
         for file_name, content in drafted.files.items():
@@ -149,14 +147,25 @@ def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
         ) from error
 
 
-def _budget(drafted: Draft, options: TrainingOptions, traced: packaging.TracedProgram, lengths: Counter[int]) -> Budget:
-    buckets = sorted(traced.graphs)
-    frequencies = dict.fromkeys(buckets, 0)
-    for length, count in lengths.items():
-        frequencies[buckets[bisect.bisect_left(buckets, length)]] += count
-    samples = drafted.schedule["global_batch"] + traced.micro_batch
-    batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, buckets[-1]))
-    return Budget(options.memory * 1e9, batch_bytes, frequencies if lengths else {})
+def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:
+    if not drafted.lengths:
+        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch)]
+    overhead = buckets.overhead_tokens(drafted.module, options.memory * 1e9)
+    if options.browsers:
+        overhead = max(overhead, BROWSER_OVERHEAD_TOKENS)
+        share /= 4  # a gateway needs several micro-batches to hand some out
+    affordable = buckets.affordable_buckets(drafted.module)
+    return buckets.choose_buckets(
+        drafted.lengths, share, overhead=overhead, max_buckets=affordable, max_rows=options.micro_batch
+    )
+
+
+def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:
+    samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
+    batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
+    if not drafted.lengths:
+        return Budget(options.memory * 1e9, batch_bytes)
+    return Budget(options.memory * 1e9, batch_bytes, buckets.frequencies(shapes, drafted.lengths, share))
 
 
 def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:
@@ -169,13 +178,6 @@ def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:
         **counts._asdict(),
         **drafted.schedule,
     )
-
-
-def _micro_batch(drafted: Draft, share: float) -> int:
-    largest = packaging.choose_micro_batch(drafted.feeds, drafted.lengths, share)
-    parameters = sum(each.numel() for each in drafted.module.parameters())
-    trainable_fraction = count_trainable(drafted.module) / max(1, parameters)
-    return packaging.shrink_for_padding(largest, drafted.lengths, share, trainable_fraction)
 
 
 def _describe(drafted: Draft) -> str:

@@ -50,7 +50,7 @@ class DownloadSummary(msgspec.Struct, frozen=True):
     Attributes:
         contents: The file that lists all others.
         parameters: The number of trainable parameters.
-        micro_batch: The samples in one assignment.
+        micro_batch: The fewest rows of an assignment, each of which costs the same traffic.
         download_bytes: The size of all files.
         memory_bytes: An estimate of what the page needs to compute.
     """
@@ -106,7 +106,7 @@ def prepare_download(program: Program) -> Download:
     summary = DownloadSummary(
         contents=contents_file,
         parameters=program.spec.parameters,
-        micro_batch=program.manifest.micro_batch,
+        micro_batch=min(bucket.rows for bucket in program.manifest.buckets),
         download_bytes=sum(sizes),
         memory_bytes=estimate_memory(program),
     )

@@ -1,6 +1,7 @@
 """A program defines micro-batches to the bit, and a hostile one is rejected before it costs anything."""
 
 import functools
+import itertools
 import json
 import tracemalloc
 from collections.abc import Callable, Mapping
@@ -15,10 +16,12 @@ from torch.nn import functional
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import InvalidSamplesError, Samples
 from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.manifest import Bucket, cut
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import (
     InsufficientMemoryError,
     build_model_within_memory,
+    mean_operations,
     state_bytes,
     working_bytes,
 )
@@ -68,6 +71,57 @@ def test_micro_batches_are_sorted_padded_and_weighted_as_documented() -> None:
     assert long.inputs["batch/input"].tolist() == [[0] * 5 + [-1] * 3, [2] * 8, [0] * 5 + [-1] * 3]
     assert long.inputs["key"].tolist() == [-1, 1, -1]
     assert long.inputs["weight"].tolist() == [np.float32(0.2), np.float32(0.2), 0]
+
+
+def with_buckets(*buckets: Bucket) -> Program:
+    """Return the text program with other buckets in its manifest. Its graphs stay as they are."""
+    program = text_program()
+    return replace(program, manifest=program.manifest.replace(buckets=buckets))
+
+
+def test_a_long_text_drags_along_neither_short_ones_nor_copies_of_itself() -> None:
+    program = with_buckets(Bucket.of(4, rows=3), Bucket.of(8, rows=1))
+    batches = list(program.micro_batches(texts(8, 2, 3)))
+    assert [(batch.inputs["batch/input"].shape, batch.samples) for batch in batches] == [((3, 4), 2), ((1, 8), 1)]
+
+
+def test_of_equally_cheap_cuts_the_one_that_starts_with_the_shorter_bucket_is_taken() -> None:
+    short, long = Bucket(length=4, rows=1, cost=5), Bucket(length=8, rows=2, cost=10)
+    assert list(cut([short, long], np.array([1, 2]))) == [(short, slice(0, 1)), (short, slice(1, 2))]
+
+
+def test_no_choice_of_buckets_is_cheaper_than_the_cut() -> None:
+    random = np.random.default_rng(0)
+    for _ in range(30):
+        buckets = [Bucket(length=each, rows=random.integers(1, 5), cost=random.integers(1, 20)) for each in (2, 5, 9)]
+        lengths = np.sort(random.integers(1, 10, 6))
+        sufficient_costs = []
+        for count in range(1, 7):
+            for chosen in itertools.combinations_with_replacement(buckets, count):
+                slots = [bucket.length for bucket in chosen for _ in range(bucket.rows)]
+                if len(slots) >= 6 and (lengths <= slots[-6:]).all():
+                    sufficient_costs.append(sum(bucket.cost for bucket in chosen))
+
+        found = list(cut(buckets, lengths))
+        assert sum(bucket.cost for bucket, _ in found) == min(sufficient_costs)
+        assert [index for _, part in found for index in range(6)[part]] == list(range(6))
+        assert all(len(lengths[part]) <= each.rows and lengths[part].max() <= each.length for each, part in found)
+
+
+@pytest.mark.parametrize("long_cost", [1, 11, 13, 1000])
+def test_no_stated_cost_hides_the_work_of_a_contribution_from_a_validator(long_cost: int) -> None:
+    """At a cost of 11, whole steps never select the long graph, but a share of one sample does."""
+    program = with_buckets(Bucket(length=4, rows=3, cost=12), Bucket(length=8, rows=1, cost=long_cost))
+    program = with_spec(program, global_batch=3)
+    step_operations = 3 * mean_operations(program, np.full(30, 4))
+    for share in (texts(4), texts(4, 4), texts(4, 4, 4)):
+        spent = sum(program.graphs[batch.bucket].gradient.operations for batch in program.micro_batches(share))
+        assert spent <= round(step_operations)
+
+
+def test_a_validator_counts_the_empty_rows_of_a_step() -> None:
+    program = with_spec(text_program(), global_batch=1)
+    assert round(mean_operations(program, np.full(30, 8))) >= program.graphs[8].gradient.operations
 
 
 def test_a_gradient_does_not_depend_on_what_else_was_collated() -> None:
@@ -125,8 +179,9 @@ def test_rejects_a_missing_or_malformed_file(name: str, data: bytes | None) -> N
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        (lambda manifest: manifest.update(micro_batch=4), "one value for each sample"),
-        (lambda manifest: manifest.update(buckets=[8, 4]), "ascending"),
+        (lambda manifest: manifest["buckets"][0].update(rows=4), "one value for each sample"),
+        (lambda manifest: manifest["buckets"].reverse(), "ascending"),
+        (lambda manifest: manifest["buckets"][0].update(cost=0), "cost"),
         (lambda manifest: manifest.update(targets_per_sample=0), "targets_per_sample"),
         (lambda manifest: manifest["feeds"].pop(), "no such feed"),
         (lambda manifest: manifest["feeds"][1].update(dtype="float32"), "'batch/label'"),

@@ -11,6 +11,7 @@ import transformers
 from harness.browser_jobs import random_samples
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact.seeding import seeded
@@ -46,7 +47,7 @@ def language_model(kind="llama", rank=1, **settings):
 @functools.cache
 def traced(rank=1, buckets=(8, 64)):
     module = language_model(rank=rank, intermediate_size=2048)
-    return packaging.trace(module, LanguageModeling.loss, FEEDS, micro_batch=2, buckets=buckets)
+    return packaging.trace(module, LanguageModeling.loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
 
 
 def written(folder, plan):
