@@ -41,8 +41,8 @@ model of each type was loaded and traced. A test compares the gradient of every 
 A type that is not listed may work too. `job create --dry-run` tells you without spending anything: it traces your model
 and compares its gradient with PyTorch's. A model that works may still be too large for the trainers' memory.
 
-- Of a model that reads both text and images, only the text side is used. The export of a `qwen3_5` language model
-  holds that side alone.
+- A language model that also reads images is trained on text only. The export of a `qwen3_5` language model leaves out
+  the part that reads images.
 - With LongRoPE, as in Phi-3, `--max-length` is at most the config's `original_max_position_embeddings`. Beyond that
   length, transformers chooses the frequencies by the padded batch, so short texts would be trained with the wrong ones.
 - LoRA leaves out the `dt_proj` and `out_proj` of state-space layers, whose code can bypass an adapter.
