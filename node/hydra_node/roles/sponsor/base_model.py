@@ -3,7 +3,8 @@
 import copy
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -28,6 +29,9 @@ _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msg
 DEFAULT_LORA_RANK = 8
 SMALL_MODEL = 5_000_000
 """Parameters up to which exchanging all of them is cheap."""
+MAX_WIDENED_BYTES = 1 << 29
+"""A larger checkpoint stays in its 16 bits, mapped from its files. torch then widens a weight for each use."""
+_HALF_TYPES = {"BF16": FloatType.BFLOAT16, "F16": FloatType.FLOAT16}
 
 
 def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
@@ -88,13 +92,18 @@ def is_untrained(folder: Path) -> bool:
 
 def checkpoint_dtype(folder: Path) -> FloatType:
     """Return the type of most weights in a model's files, which its config may omit or misstate. Default: float32."""
-    halves = {"BF16": FloatType.BFLOAT16, "F16": FloatType.FLOAT16}
     elements = Counter({FloatType.FLOAT32: 0})
-    for path in folder.glob("model*.safetensors"):
-        with library_errors(f"read {path}"), safetensors.safe_open(path, "pt") as file:
-            for tensor in map(file.get_slice, file.keys()):
-                elements[halves.get(tensor.get_dtype(), FloatType.FLOAT32)] += math.prod(tensor.get_shape())
+    with library_errors(f"read the weights in {folder}"):
+        for _, stored in _stored_tensors(folder):
+            elements[_HALF_TYPES.get(stored.get_dtype(), FloatType.FLOAT32)] += math.prod(stored.get_shape())
     return max(elements, key=elements.__getitem__)
+
+
+def _stored_tensors(folder: Path) -> Iterator[tuple[str, Any]]:
+    """Yield the name of each tensor of a checkpoint, and a slice from which its type and elements can be read."""
+    for path in sorted(folder.glob("model*.safetensors")):
+        with safetensors.safe_open(path, "pt") as file:
+            yield from ((name, file.get_slice(name)) for name in file.keys())  # noqa: SIM118  # it is no mapping
 
 
 def _refuse_outside_links(folder: Path) -> None:
@@ -171,7 +180,9 @@ def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
 
 
 def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
-    """Load a model in float32, with a head for the task. Whatever is random is the same on every machine.
+    """Load a model with a head for the task. Whatever is random is the same on every machine.
+
+    The model is in float32, unless its checkpoint is large and has 16 bits. No stored weight is rounded.
 
     A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
 
@@ -197,15 +208,19 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         with library_errors("build the model"), seeded(seed):
             return model_class(config)
 
+    is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
+    dtype = checkpoint_dtype(folder) if is_large else FloatType.FLOAT32
     with library_errors(f"load the weights in {folder}"), seeded(seed):
         model, info = model_class.from_pretrained(
             folder,
             config=config,
-            dtype=torch.float32,
+            dtype=getattr(torch, dtype),
             use_safetensors=True,
             ignore_mismatched_sizes=True,
             output_loading_info=True,
         )
+        if dtype is not FloatType.FLOAT32:
+            _restore_other_types(model, folder, dtype)
         if new_head:
             # A head for other classes may happen to have the right shape.
             output = output_layer(model)
@@ -218,6 +233,23 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     if lost:
         raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
     return model
+
+
+def _restore_other_types(model: nn.Module, folder: Path, dtype: FloatType) -> None:
+    """Undo the rounding of the tensors that a checkpoint keeps in another type than most, such as norms in float32."""
+    loaded = model.state_dict(keep_vars=True)
+    for stored_name, stored in _stored_tensors(folder):
+        if _HALF_TYPES.get(stored.get_dtype()) is dtype or "F" not in stored.get_dtype():
+            continue
+        exact = stored[...].float()
+        # transformers renames tensors as it loads them, so find the one whose name ends most like the stored one.
+        rounded = [name for name, each in loaded.items() if each.shape == exact.shape and each.equal(exact.to(each))]
+        if rounded:
+            loaded[max(rounded, key=partial(_common_ending, stored_name))].data = exact
+
+
+def _common_ending(first: str, second: str) -> int:
+    return max(length for length in range(len(first) + 1) if second.endswith(first[len(first) - length :]))
 
 
 def _check_direction(config: Any, task: Task) -> None:
@@ -265,7 +297,7 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     """Freeze what a job does not train, add its adapters, and return the model to train.
 
     LoRA (Hu et al. 2021, arXiv 2106.09685) adapts every linear layer of the backbone with alpha = 2 * rank. A
-    classifier's head, including its pooler, is always trained.
+    classifier's head, including its pooler, is always trained. Whatever is trained becomes float32.
 
     Args:
         model: A transformers model; modified in place.
@@ -274,9 +306,6 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     Raises:
         UnsupportedModelError: The model has no layer that LoRA can adapt.
     """
-    for parameter in model.parameters():
-        if parameter.dim() < 2:  # torch's convolutions refuse a 16-bit bias beside float32 activations
-            parameter.data = parameter.data.float()
     backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
     head = [each for each in model.parameters() if each not in backbone]
     if recipe.lora:
@@ -290,6 +319,10 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
         model.requires_grad_(False)
     for parameter in head:
         parameter.requires_grad_(True)
+    for parameter in model.parameters():
+        # torch's convolutions refuse a 16-bit bias beside float32 activations.
+        if parameter.requires_grad or parameter.dim() < 2:
+            parameter.data = parameter.data.float()
     return model
 
 

@@ -6,14 +6,15 @@ worth running. `compute.fidelity.comparison` explains the method.
 
 import math
 from collections.abc import Mapping
+from dataclasses import replace
 from itertools import chain, zip_longest
 from typing import NamedTuple
 
 import numpy as np
 import torch
 
-from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel
@@ -37,6 +38,8 @@ ENOUGH_SAMPLES = 32
 REPETITIONS = 100  # which find a branch that is taken in one call of twenty, with a probability of 99%
 MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
 MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
+MAX_PARAMETER_TOKENS = 10**11  # parameters times tokens of a micro-batch, for which torch keeps up to a few GB
+MIN_TOKENS = 16
 VECTORS = 6  # copies of the trainable weights that a comparison holds
 
 
@@ -85,19 +88,21 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
     """
     batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
     profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
+    program, train = _affordable_part(drafted, program, train)
     samples = _choose_samples(program, train)
     micro_batches = list(program.micro_batches(samples))
     graphs = [program.graphs[batch.bucket].gradient for batch in micro_batches]
     parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
 
     exact, learns = _exact_gradient(program, samples, train)
+    frozen = _with_own_weights(program, drafted)
     release_freed_memory()
     trainable = program.unflatten(program.read_parameters(), "state/")
     with comparing(drafted.module, drafted.loss, graphs) as comparison:
         distance = comparison.distance(exact, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
-        comparison.check_graphs(graphs, parts, trainable, _frozen_of_module(program, drafted))
+        comparison.check_graphs(graphs, parts, trainable, frozen)
         reads_padding = _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
         raise InvalidRequestError(
@@ -105,6 +110,43 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
             remedy="check that the loss is differentiable, and check the labels and the initial weights",
         )
     return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def affordable_tokens(drafted: Draft) -> float:
+    """Return the most tokens in a micro-batch that is compared. A program needs a bucket that is no larger.
+
+    torch keeps all activations, so a long text on a large model would take it far more memory than any trainer needs.
+    """
+    if isinstance(drafted.recipe, ModuleRecipe):
+        return math.inf  # its labels may refer to positions, so its samples cannot be cut
+    parameters = sum(each.numel() for each in drafted.module.parameters())
+    return max(MIN_TOKENS, MAX_PARAMETER_TOKENS // parameters)
+
+
+def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> tuple[Program, SampleSource]:
+    """Leave out the buckets that exceed `affordable_tokens`, and cut the samples to fit the others."""
+    limit = affordable_tokens(drafted)
+    buckets = tuple(each for each in program.manifest.buckets if each.rows * each.length <= limit)
+    length = buckets[-1].length
+    is_cut = length < program.manifest.max_length
+    program = replace(program, manifest=program.manifest.replace(buckets=buckets))
+    if not is_cut:
+        return program, train
+    sequences = [feed for feed in program.manifest.feeds if feed.is_sequence]
+
+    def take(indices: Indices) -> Samples:
+        samples = train.take(indices)
+        assert samples.lengths is not None
+        # The labels of a conversation look like padding until its first response, so keep the part around that.
+        first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, axis=1) for feed in sequences]
+        starts = np.maximum(np.max(first_values, axis=0) - length // 2, 0)
+        tensors = dict(samples.tensors)
+        for feed in sequences:
+            rows = [row[start:] for row, start in zip(tensors[feed.name], starts, strict=True)]
+            tensors[feed.name] = feed.pad(rows, length)
+        return Samples(tensors, samples.keys, np.minimum(samples.lengths - starts, length))
+
+    return program, LazySamples(len(train), take)
 
 
 def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:
@@ -162,8 +204,8 @@ def _operations(program: Program, samples: int, bucket: int) -> float:
     return program.graphs[bucket].gradient.operations * samples / rows
 
 
-def _frozen_of_module(program: Program, drafted: Draft) -> dict[str, Frozen]:
-    """Return the program's constants, with the module's own weights in place of those that may have been rounded."""
+def _with_own_weights(program: Program, drafted: Draft) -> dict[str, Frozen]:
+    """Return the frozen inputs of a program's graphs, with the module's weights in place of any rounded ones."""
     _, weights = tracing.state(drafted.module)
     return program.read_frozen() | weights
 

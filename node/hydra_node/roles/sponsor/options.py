@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from numbers import Real
 from typing import Any
 
 from hydra_node.compute.spec import TrainingSpec, make
@@ -75,8 +76,8 @@ class TrainingOptions:
     def __post_init__(self) -> None:
         for name in ("epochs", "steps", "batch", "micro_batch", "lr", "memory", "min_trainers"):
             value = getattr(self, name)
-            if value is not None and not 0 < value < math.inf:
-                raise InvalidRequestError(f"{name} is {value}", expected="a positive number")
+            if value is not None and not (isinstance(value, Real) and 0 < float(value) < math.inf):
+                raise InvalidRequestError(f"{name} is {value!r}", expected="a positive number")
         for name in ("lora", "steps", "batch", "micro_batch", "max_length", "image_size", "min_trainers", "seed"):
             value = getattr(self, name)
             if value is not None and (not isinstance(value, int) or value < 0):

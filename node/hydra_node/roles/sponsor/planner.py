@@ -26,7 +26,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
 from hydra_node.roles.sponsor import buckets, networks, packaging
 from hydra_node.roles.sponsor.draft import Draft
-from hydra_node.roles.sponsor.gradient_check import GradientCheck, check_gradient
+from hydra_node.roles.sponsor.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.memory_plan import Budget
 from hydra_node.roles.sponsor.options import ANOTHER_MODEL, Note, TrainingOptions, apply_overrides
@@ -155,9 +155,14 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         overhead = max(overhead, BROWSER_OVERHEAD_TOKENS)
         share /= 4  # a gateway needs several micro-batches to hand some out
     affordable = buckets.affordable_buckets(drafted.module)
-    return buckets.choose_buckets(
+    chosen = buckets.choose_buckets(
         drafted.lengths, share, overhead=overhead, max_buckets=affordable, max_rows=options.micro_batch
     )
+    comparable_tokens = affordable_tokens(drafted)
+    if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
+        length = int(min(comparable_tokens, chosen[0].length - 1))
+        chosen.insert(0, Bucket(length=length, rows=1, cost=length + overhead))
+    return chosen
 
 
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:

@@ -1,0 +1,121 @@
+"""Models that do not fit in float32 are prepared, trained, audited and exported on an ordinary machine."""
+
+import asyncio
+import contextlib
+import json
+from collections import Counter
+
+import psutil
+import pytest
+import safetensors.torch
+import torch
+import transformers
+
+from examples.demo import cluster as clusters
+from examples.demo.cluster import SPONSOR, Cluster, Node
+from hydra_node.chain.contracts.plan import Parameters
+from hydra_node.compute.exact.weights import widen
+from hydra_node.datasets import importing
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.protocol.jobs.job import open_program
+from hydra_node.roles.sponsor import base_model, gradient_check, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
+from tests.support.training.pretrained import save_model
+
+pytestmark = pytest.mark.slow
+
+
+def write_sums(path, prompt_words):
+    rows = [{"prompt": "add " * prompt_words + f"{n} and 7", "completion": f"It is {n + 7}."} for n in range(20)]
+    path.write_text("\n".join(map(json.dumps, rows)))
+    return str(path)
+
+
+def prepare(ipfs, folder, data, **chosen):
+    options = TrainingOptions(lora=2, micro_batch=1, **chosen)
+    cid = importing.create(ipfs, data, ReadOptions(), license_name="none", report=print)
+    drafted = planner.draft(ipfs, str(folder), cid, options, print)
+    checks = []
+    return drafted, open_program(ipfs, planner.store(ipfs, drafted, options, checks.append)), checks[0]
+
+
+def test_a_large_checkpoint_stays_in_16_bits_and_no_weight_is_rounded(ipfs, tmp_path, monkeypatch):
+    monkeypatch.setattr(base_model, "MAX_WIDENED_BYTES", 0)
+    folder = save_model("llama", tmp_path / "model", hidden_size=64, intermediate_size=64)
+    stored = safetensors.torch.load_file(folder / "model.safetensors")
+    stored |= {name: 1 + torch.rand(64) / 1000 for name in stored if "norm" in name}  # all equal in bfloat16
+    safetensors.torch.save_file(stored, folder / "model.safetensors")
+
+    drafted, program, check = prepare(ipfs, folder, write_sums(tmp_path / "sums.jsonl", 1))
+    assert drafted.module.get_input_embeddings().weight.dtype is torch.bfloat16
+    assert check.distance < 0.01
+    frozen = program.read_frozen()
+    found = {base_model.name_without_adapters(name.removeprefix("state/")): widen(frozen[name]) for name in frozen}
+    for name, tensor in stored.items():
+        assert found[name].tobytes() == tensor.float().numpy().tobytes(), name
+
+
+def test_torch_never_sees_texts_that_it_cannot_afford(ipfs, tmp_path, monkeypatch):
+    monkeypatch.setattr(gradient_check, "MAX_PARAMETER_TOKENS", 1)
+    lengths = []
+    forward = transformers.LlamaModel.forward
+
+    def recording(self, input_ids, **others):
+        if type(input_ids) is torch.Tensor:  # and not one of a trace
+            lengths.append(input_ids.shape[1])
+        return forward(self, input_ids, **others)
+
+    monkeypatch.setattr(transformers.LlamaModel, "forward", recording)
+    folder = save_model("llama", tmp_path / "model", max_position_embeddings=512)
+    _, program, check = prepare(ipfs, folder, write_sums(tmp_path / "sums.jsonl", 40))
+    assert program.manifest.max_length > 160
+    assert max(lengths) <= 16
+    assert 0 < check.distance < 0.01, "the part that is compared has targets"
+
+
+async def watch_memory(cluster, peaks):
+    """Record the largest resident size of each participant's processes, with the weights that they have mapped."""
+    while True:
+        for name, participant in list(cluster.participants.items()):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                root = psutil.Process(participant.process.pid)
+                peaks[name] = max(peaks[name], sum(each.memory_info().rss for each in (root, *root.children(True))))
+        await asyncio.sleep(1)
+
+
+@pytest.mark.stress
+@pytest.mark.timeout(3600)
+async def test_a_billion_parameters_are_trained_audited_and_paid_within_the_testnets_ceilings(tmp_path, monkeypatch):
+    """It needs about 16 GB of memory for all participants, and 25 GB of disk."""
+    testnet = Parameters("testnet").values("0x" + "11" * 20)
+    ceilings = {name: testnet[name] for name in ("max_memory_bytes", "max_disk_bytes")}
+    monkeypatch.setattr(clusters, "PARAMETERS", Parameters(**clusters.PARAMETERS.overrides, **ceilings))
+    sizes = {"hidden_size": 2048, "intermediate_size": 5632, "num_hidden_layers": 22, "vocab_size": 32_000}
+    heads = {"num_attention_heads": 32, "num_key_value_heads": 4}
+    model = save_model("llama", tmp_path / "model", **sizes, **heads)
+    job = [f"--model={model}", f"--data={write_sums(tmp_path / 'sums.jsonl', 1)}", "--reward=100 HYDRA"]
+    job += ["--steps=3", "--batch=2", "--audit-rate=1"]
+
+    peaks = Counter()
+    trainers = [Node("trainer-a"), Node("trainer-b")]
+    (tmp_path / "cluster").mkdir()
+    async with Cluster.start(tmp_path / "cluster", trainers, [Node("validator")], cleanup=True) as cluster:
+        async with asyncio.TaskGroup() as tasks:
+            watching = tasks.create_task(watch_memory(cluster, peaks))
+            await cluster.open_job(*job)
+            spec = (await cluster.event(SPONSOR, "plan"))["spec"]
+            outcome = await cluster.finish()
+            await cluster.command("job", "export", str(outcome.job), "--out", str(tmp_path / "trained"))
+            watching.cancel()
+        ceiling = cluster.client.ceilings.memory
+
+    print({name: f"{peak / 1e9:.2f} GB" for name, peak in peaks.items()})
+    assert spec["frozen"] > 10**9
+    assert len(outcome.steps) == 3
+    for node in trainers:
+        account = outcome.accounts[node.name]
+        assert account.paid == account.owed > 0
+        assert not account.slashed
+    assert max(peaks[name] for name in ("trainer-a", "trainer-b", "validator")) < ceiling
+    assert peaks[SPONSOR] < ceilings["max_memory_bytes"]
+    assert (tmp_path / "trained" / "config.json").exists()
