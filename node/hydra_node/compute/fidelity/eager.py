@@ -17,6 +17,7 @@ from hydra_node.compute.exact.seeding import LOCK
 from hydra_node.compute.exact.symbolic import Recorder, to_array
 
 _HALF_PRECISION = (torch.float16, torch.bfloat16)
+_SOFTMAXES = frozenset({"_softmax", "_log_softmax"})
 _SUMS = frozenset({"mm", "addmm", "bmm", "baddbmm", "mv", "convolution", "convolution_backward", "sum", "mean"})
 
 
@@ -70,6 +71,9 @@ class _Control(TorchDispatchMode):
             return _draw(self._draws, func, args, kwargs)
         if self._noise and func.overloadpacket.__name__ in _SUMS:
             args = [self._disturb(each) for each in args]
+        if func.overloadpacket.__name__ in _SOFTMAXES and args[0].dtype is torch.float32:
+            # torch's kernels add a row from left to right. Over a vocabulary, that loses up to 0.1% of the total.
+            return func(args[0].double(), *args[1:], **kwargs).float()
         return func(*args, **kwargs)
 
     def _disturb(self, argument: Any) -> Any:

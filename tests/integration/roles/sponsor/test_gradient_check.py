@@ -123,6 +123,17 @@ def test_a_costly_model_is_compared_on_two_micro_batches(check, monkeypatch):
         check(network(), in_batch_negatives, micro_batch=1)
 
 
+def test_torchs_own_error_in_a_softmax_over_a_vocabulary_is_no_reason_to_refuse(check):
+    """torch adds the probabilities one after another, and so loses all that are tiny beside a likely token's."""
+    unlikely = torch.full((60_000,), -16.8)
+
+    def over_a_vocabulary(module, batch):
+        logits = module(batch["x"]) * 0.1 + torch.tensor([0.0, -6.0, -6.0])
+        return entropy(torch.cat([logits, unlikely.expand(len(logits), -1)], dim=1), {"y": batch["y"] * 0})
+
+    assert check(network(), over_a_vocabulary).distance < 0.01
+
+
 def test_padding_must_be_masked(check):
     assert not check(nn.Embedding(9, 3), bag_of_words, TEXTS).warnings()
     with pytest.raises(HydraError, match="mask the padding"):
