@@ -1,7 +1,6 @@
 """Exact gradients of a job's program, on a flat float32 parameter vector."""
 
-from collections.abc import Callable, Iterable
-from contextvars import ContextVar
+from collections.abc import Iterable
 from typing import NamedTuple, Self
 
 import numpy as np
@@ -15,9 +14,6 @@ from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.optim.optimizers import Vector, canonicalize
 from hydra_node.errors import HydraError
-
-cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
-"""Called before each micro-batch of this thread. It may raise `concurrent.futures.CancelledError`."""
 
 
 class GradientMismatchError(HydraError):
@@ -117,7 +113,6 @@ class FlatModel:
         """Run the evaluation graphs, which have no dropout, and sum their outputs over the samples."""
         loss = correct = targets = 0.0
         for batch in self.program.micro_batches(samples):
-            cancellation_check.get()()
             outputs = self._executor.run(self.program.graphs[batch.bucket].evaluation, self.inputs(batch))
             for row in range(batch.samples):
                 loss += float(outputs["loss"][row])
@@ -131,7 +126,6 @@ class FlatModel:
         totals["loss"] = np.zeros((), np.float32)
         totals["trace"] = empty_trace()
         for batch in batches:
-            cancellation_check.get()()
             graph = self.program.graphs[batch.bucket].gradient
             self._executor.accumulate(graph, self.inputs(batch), totals)
         return Gradient(vector, float(totals["loss"]), totals["trace"])

@@ -37,7 +37,7 @@ from hydra_node.errors import HydraError
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
-MAX_OPERATIONS = 1 << 45  # of one micro-batch or optimizer step, which cannot be interrupted
+MAX_OPERATIONS = 1 << 45  # of one micro-batch or optimizer step: some minutes on one core
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"

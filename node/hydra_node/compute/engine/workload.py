@@ -21,11 +21,12 @@ from hydra_node.compute.data.sampler_state import InvalidPlanError, length
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
 from hydra_node.compute.engine.contribution import contribution, inner_batches, local_batch
-from hydra_node.compute.engine.model import FlatModel, Gradient, cancellation_check
+from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
 
@@ -195,10 +196,14 @@ class TrainingWorkload:
         A subclass may compute it elsewhere, but validators slash any result that differs in one bit.
         """
         remote = self._options.remote
-        if remote is None:
-            return contribution(model, samples, step)
-        cancellation_check.set(self._require_open)  # closing must not wait for other devices
-        return contribution(model, samples, step, partial(remote, step, model))
+        # Closing must wait neither for a long gradient nor for other devices. An optimizer's step is never cut short.
+        previous = cancellation_check.set(self._require_open)
+        try:
+            if remote is None:
+                return contribution(model, samples, step)
+            return contribution(model, samples, step, partial(remote, step, model))
+        finally:
+            cancellation_check.reset(previous)
 
     def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.

@@ -2,7 +2,8 @@
 
 import abc
 import sys
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextvars import ContextVar
 
 import numpy as np
 
@@ -14,6 +15,12 @@ CPU = "cpu"
 """The device name that selects the fused kernels."""
 REFERENCE = "reference"
 """The device name that selects the reference implementation, which runs on the CPU too."""
+
+cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
+"""Called before each run of a graph in this thread, and on the CPU about once a second during a long one.
+
+It may raise `concurrent.futures.CancelledError`, which leaves the totals partly added to.
+"""
 
 
 class DeviceError(HydraError):
@@ -55,6 +62,7 @@ class Executor(abc.ABC):
                 "this thread flushes subnormal numbers to zero, so its results would differ from other machines'",
                 remedy="call torch.set_flush_denormal(False), or do not import libraries built with -ffast-math",
             )
+        cancellation_check.get()()
         self._accumulate(graph, arrays, totals)
 
     def run(self, graph: Graph, inputs: Mapping[str, Array]) -> dict[str, Array]:

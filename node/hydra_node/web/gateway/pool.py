@@ -12,8 +12,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.model import FlatModel, Gradient, add_gradients, cancellation_check
+from hydra_node.compute.engine.model import FlatModel, Gradient, add_gradients
 from hydra_node.compute.engine.program import MicroBatch
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.web.gateway.ledger import BrowserId, WageLedger

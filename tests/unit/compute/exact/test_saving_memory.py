@@ -1,5 +1,9 @@
 """Recomputation and attention in chunks save memory and time, and compute what the model defines."""
 
+import contextvars
+import itertools
+from concurrent.futures import CancelledError
+
 import numpy as np
 import pytest
 import torch
@@ -7,8 +11,9 @@ from torch import nn
 from torch.nn import functional
 
 from hydra_node.compute.exact import attention, tracing
-from hydra_node.compute.exact.execution import executor, memory_bytes
+from hydra_node.compute.exact.execution import cancellation_check, executor, memory_bytes
 from hydra_node.compute.exact.execution_trace import with_trace
+from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.compute.exact.recomputation import with_recomputation
 from hydra_node.compute.exact.seeding import seeded
@@ -104,3 +109,22 @@ def test_masked_scores_are_not_computed():
 
 def test_long_attention_never_holds_all_scores():
     assert memory_bytes([trace("none", 4096)], ()) < 4 * 4 * 4096**2 / 3
+
+
+def test_a_long_run_can_be_canceled_and_otherwise_gives_the_same_bits(monkeypatch):
+    with seeded(0):
+        module, batch = Attention(MASKS["causal"]), {"x": torch.randn(2, 53, 8)}
+    _, expected = exact_gradient(module, square, batch, run_fused)
+    monkeypatch.setattr(fused, "OPERATIONS_PER_PART", 1 << 18)
+    assert exact_gradient(module, square, batch, run_fused)[1].tobytes() == expected.tobytes()
+
+    checks = itertools.count()
+
+    def cancel_midway():
+        if next(checks) == 4:
+            raise CancelledError
+
+    context = contextvars.copy_context()
+    context.run(cancellation_check.set, cancel_midway)
+    with pytest.raises(CancelledError):
+        context.run(exact_gradient, module, square, batch, run_fused)

@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 
 from hydra_node.compute.engine.contribution import contribution
-from hydra_node.compute.engine.model import FlatModel, Gradient, cancellation_check
+from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.spec import MAX_BROWSER_WAIT
 from hydra_node.roles.sponsor.links import with_local_steps
 from hydra_node.web.gateway.ledger import PROBATION, BrowserAccount, BrowserId, LedgerState, WageLedger

@@ -1,11 +1,11 @@
 """Give a plan its memory and its threads."""
 
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
-from hydra_node.compute.exact.execution import CPU, Executor
+from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
 from hydra_node.compute.exact.fused import machine, planner, words
 from hydra_node.compute.exact.fused.instructions import (
     ENCODINGS,
@@ -15,12 +15,14 @@ from hydra_node.compute.exact.fused.instructions import (
     Pack,
     Place,
     Storage,
+    pieces,
 )
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_encodings, encoding_of, widen
 
 OPERATIONS_PER_THREAD = 1 << 25  # about a millisecond, below which starting a thread does not pay
+OPERATIONS_PER_PART = 1 << 35  # about a second. Compiled code notices neither Ctrl-C nor a canceled step.
 
 
 class FusedExecutor(Executor):
@@ -40,7 +42,10 @@ class FusedExecutor(Executor):
             self._arena = _allocate(plan.arena_bytes)
         buffers = [self._arena, plan.literals, *(self._buffer(slot, arrays, totals) for slot in plan.slots)]
         threads = min(self._threads, 1 + graph.operations // OPERATIONS_PER_THREAD)
-        _run(plan.code, plan.instructions, buffers, threads)
+        count = pieces(plan.instructions, 1 + graph.operations // OPERATIONS_PER_PART)
+        for code in _parts(plan, count):
+            cancellation_check.get()()
+            _run(code, count, buffers, threads)
 
     def _buffer(self, slot: Slot, arrays: Mapping[str, Frozen], totals: Mapping[str, Array]) -> Array:
         match slot:
@@ -54,6 +59,18 @@ class FusedExecutor(Executor):
             weight = self._frozen[slot.name]
             self._derived[slot] = _pack(slot, weight) if isinstance(slot, PackedWeight) else widen(weight)
         return self._derived[slot]
+
+
+def _parts(plan: planner.ExecutionPlan, count: int) -> Iterator[Array]:
+    """Yield the code of `count` instructions at a time."""
+    start = 0
+    for _ in range(count, plan.instructions, max(1, count)):
+        end = start
+        for _ in range(count):
+            end += plan.code[end]  # an instruction begins with its length
+        yield plan.code[start:end]
+        start = end
+    yield plan.code[start:]
 
 
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:
