@@ -44,12 +44,12 @@ def describe_job(ipfs, program, rows) -> JobData:
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1800)
 def test_the_export_is_within_1_percent_of_float32(ipfs, tmp_path, monkeypatch):
     rows = short_problems(64)
     require_model(SMOLLM)
     # The range of `memory` in which this small model needs 8 bits is narrow, and moves with every saving.
     monkeypatch.setattr(memory_plan, "lossless_encoding", lambda _: Encoding.INT8)
-    monkeypatch.setattr(planner, "check_gradient", lambda *_: None)  # it takes longer than all the rest
     draft = planner.draft(ipfs, SMOLLM, sharded.write(ipfs, COLUMNS, rows, license_name="MIT"), OPTIONS, print)
     program = open_program(ipfs, planner.store(ipfs, draft, OPTIONS))
     assert program.spec.frozen_bytes < 1.1 * program.spec.frozen
