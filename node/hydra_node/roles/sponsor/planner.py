@@ -142,6 +142,8 @@ def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
     except UntrainedStatisticsError:
         raise  # its remedy needs no change to the code
     except UnsupportedModelError as error:
+        if isinstance(error.__cause__, OSError | MemoryError):
+            raise error.__cause__ from None  # this machine is at fault, and not the model
         raise type(error)(
             f"cannot train this {model.config.model_type} model: {error.what}", remedy=ANOTHER_MODEL
         ) from error

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import errno
 import json
 from collections import Counter
+from unittest.mock import Mock
 
 import psutil
 import pytest
@@ -14,6 +16,7 @@ import transformers
 from examples.demo import cluster as clusters
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from hydra_node.chain.contracts.plan import Parameters
+from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.exact.weights import widen
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
@@ -71,6 +74,12 @@ def test_torch_never_sees_texts_that_it_cannot_afford(ipfs, tmp_path, monkeypatc
     assert program.manifest.max_length > 160
     assert max(lengths) <= 16
     assert 0 < check.distance < 0.01, "the part that is compared has targets"
+
+
+def test_a_full_disk_is_not_blamed_on_the_model(ipfs, tmp_path, monkeypatch):
+    monkeypatch.setattr(frozen_files, "map_stream", Mock(side_effect=OSError(errno.ENOSPC, "no room")))
+    with pytest.raises(OSError, match="no room"):
+        prepare(ipfs, save_model("llama", tmp_path / "model"), write_sums(tmp_path / "sums.jsonl", 1))
 
 
 async def watch_memory(cluster, peaks):
