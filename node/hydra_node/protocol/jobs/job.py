@@ -17,6 +17,7 @@ from hydra_node.compute.data.samples import LazySamples, SampleSource
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import UnixfsKind, cid_of
@@ -62,7 +63,11 @@ class StoredFile:
     size: int
 
     def read_bytes(self) -> bytes:
-        return self.ipfs.cat(self.cid, self.size)
+        """Return exactly `size` bytes. Raises StorageError, also if the folder states a false size."""
+        content = self.ipfs.cat(self.cid, self.size)
+        if len(content) != self.size:
+            raise MalformedNodeError(f"{self.cid} has {len(content):,} bytes", expected=f"the stated {self.size:,}")
+        return content
 
 
 def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> TrainingJob:
