@@ -11,7 +11,7 @@ import psutil
 from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
@@ -24,6 +24,9 @@ from hydra_node.errors import HydraError
 
 MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
+COST_TOLERANCE = (
+    4  # the costs that an honest sponsor states for its buckets are only roughly proportional to their work
+)
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
 # and 2 for temporaries that the allocator retains
 VECTORS = 12
@@ -105,7 +108,10 @@ def build_model_within_memory(
 
 
 def measure(model: FlatModel, samples: SampleSource) -> float:
-    """Return the model's throughput in samples per second. Blocks for half a second or a few micro-batches."""
+    """Return the model's throughput in samples per second. Blocks for half a second or a few micro-batches.
+
+    It is lowered if other batches than the timed one could select graphs that take far more work than they state.
+    """
     spec = model.program.spec
     largest = spec.global_batch
     overhead = 0.0
@@ -125,8 +131,22 @@ def measure(model: FlatModel, samples: SampleSource) -> float:
         model.gradient(batch)
         busy = time.perf_counter() - started
         if busy >= MEASURE_SECONDS / 2 or count >= largest:
+            busy *= max(1.0, _hidden_work(model.program, batch) / COST_TOLERANCE)
             return 1 / max(busy / count + overhead, 1e-9)
         count = min(2 * count, largest)
+
+
+def _hidden_work(program: Program, batch: Samples) -> float:
+    """Return how many times the operations of `batch` the sponsor could hide in another batch of equal stated cost."""
+    selected = [bucket for bucket, _ in cut(program.manifest.buckets, np.sort(batch.lengths_or_zeros()))]
+    cost = sum(bucket.cost for bucket in selected)
+    operations = sum(program.graphs[bucket.length].gradient.operations for bucket in selected)
+    return _highest_rate(program) * cost / operations
+
+
+def _highest_rate(program: Program) -> float:
+    """Return the operations for each unit of stated cost, in the bucket that understates its cost most."""
+    return max(program.graphs[bucket.length].gradient.operations / bucket.cost for bucket in program.manifest.buckets)
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
@@ -142,7 +162,6 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
         lengths: Those of all samples that the job trains on; zeros without sequences.
     """
     spec, buckets = program.spec, program.manifest.buckets
-    rate = max(program.graphs[bucket.length].gradient.operations / bucket.cost for bucket in buckets)
     size = math.ceil(spec.global_batch / spec.inner_steps)
     # In the sponsor's order, long samples could share micro-batches that they will not share in training.
     shuffled = np.random.default_rng().permutation(lengths)
@@ -150,7 +169,7 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
     for start in range(0, len(shuffled), size):
         batch = np.sort(shuffled[start : start + size])
         cost += sum(bucket.cost for bucket, _ in cut(buckets, batch))
-    return rate * cost / len(lengths)
+    return _highest_rate(program) * cost / len(lengths)
 
 
 def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:

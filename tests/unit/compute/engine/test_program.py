@@ -6,7 +6,8 @@ import json
 import tracemalloc
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, cast
 
 import numpy as np
 import pytest
@@ -14,7 +15,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.data.samples import InvalidSamplesError, Samples
+from hydra_node.compute.data.samples import InvalidSamplesError, LazySamples, Samples
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.manifest import Bucket, cut
 from hydra_node.compute.engine.model import FlatModel
@@ -22,6 +23,7 @@ from hydra_node.compute.engine.profiler import (
     InsufficientMemoryError,
     build_model_within_memory,
     mean_operations,
+    measure,
     state_bytes,
     working_bytes,
 )
@@ -117,6 +119,25 @@ def test_no_stated_cost_hides_the_work_of_a_contribution_from_a_validator(long_c
     for share in (texts(4), texts(4, 4), texts(4, 4, 4)):
         spent = sum(program.graphs[batch.bucket].gradient.operations for batch in program.micro_batches(share))
         assert spent <= round(step_operations)
+
+
+def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The timing ends after one slow sample. Only three or more select the graph that takes 1,000 times as long."""
+    program = with_buckets(Bucket(length=4, rows=3, cost=29), Bucket(length=8, rows=1, cost=10))
+    graphs: Any = {
+        length: SimpleNamespace(gradient=SimpleNamespace(operations=n)) for length, n in {4: 1000, 8: 1}.items()
+    }
+    program = with_spec(replace(program, graphs=graphs), global_batch=3)
+    clock = 0.0
+
+    def gradient(samples: Samples) -> None:
+        nonlocal clock
+        clock += sum(graphs[batch.bucket].gradient.operations for batch in program.micro_batches(samples))
+
+    monkeypatch.setattr("time.perf_counter", lambda: clock)
+    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient))
+    speed = measure(model, LazySamples(30, lambda indices: texts(*[4] * len(indices))))
+    assert speed <= 4.01 * 3 / 1000
 
 
 def test_a_validator_counts_the_empty_rows_of_a_step() -> None:
