@@ -126,3 +126,12 @@ def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
     for _ in range(2):
         torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, targets), token_loss(logits, targets))
     assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
+
+
+def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monkeypatch):
+    monkeypatch.setattr(vocabulary, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(vocabulary, "MAX_WHOLE_LOGITS", 0)
+    model = language_model("modernbert-decoder", intermediate_size=32, pad_token_id=0)
+    tokens = torch.arange(21).view(3, 7)
+    expected = token_loss(model(input_ids=tokens).logits, tokens)
+    torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, tokens), expected)

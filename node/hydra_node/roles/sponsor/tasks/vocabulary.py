@@ -43,8 +43,11 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor) -> dict[str, Te
 
     def next_chunk(*args: Any, **kwargs: Any) -> Any:
         if not outputs:
-            outputs.append(run_decoder(*args, **kwargs))
-            chunks.extend(torch.split(outputs[0].last_hidden_state.flatten(0, 1), CHUNK_TOKENS))
+            whole = run_decoder(*args, **kwargs)
+            if not hasattr(whole, "last_hidden_state"):  # `get_decoder` found the output layer, or the model
+                return whole
+            outputs.append(whole)
+            chunks.extend(torch.split(whole.last_hidden_state.flatten(0, 1), CHUNK_TOKENS))
         output = copy.copy(outputs[0])
         output.last_hidden_state = chunks.pop(0).unsqueeze(0)
         return output
@@ -53,7 +56,7 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor) -> dict[str, Te
     with _replacing_forward(decoder, next_chunk):
         for chunk_targets in torch.split(targets.reshape(-1, 1), CHUNK_TOKENS):
             logits = model(input_ids=tokens, use_cache=False).logits
-            if not outputs:  # this architecture does not call its decoder as a whole
+            if not outputs:  # this architecture calls no decoder as a whole
                 return token_loss(logits, targets)
             scores.append(token_loss(logits.transpose(0, 1), chunk_targets))  # each token as a sample
     return {name: torch.cat([each[name] for each in scores]).view_as(targets).sum(dim=1) for name in scores[0]}
