@@ -27,8 +27,8 @@ from hydra_node.compute.fidelity.comparison import Comparison, Results, Weighted
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.events import Notice, Topic
 from hydra_node.roles.sponsor.draft import Draft
-from hydra_node.roles.sponsor.options import InvalidRequestError
-from hydra_node.roles.sponsor.recipe import ModuleRecipe
+from hydra_node.roles.sponsor.options import ANOTHER_MODEL, InvalidRequestError
+from hydra_node.roles.sponsor.recipe import ModuleRecipe, Task, TransformersRecipe
 from hydra_node.system.allocator import release_freed_memory
 
 LARGE_DISTANCE = 0.1
@@ -40,6 +40,7 @@ MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a f
 MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
 MAX_PARAMETER_TOKENS = 10**11  # parameters times tokens of a micro-batch, for which torch keeps up to a few GB
 MIN_TOKENS = 16
+PROBE_TOKENS = 4
 VECTORS = 6  # copies of the trainable weights that a comparison holds
 
 
@@ -102,6 +103,8 @@ def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> Gra
         distance = comparison.distance(exact, parts)
         if isinstance(drafted.recipe, ModuleRecipe):
             _look_for_rare_faults(comparison, drafted, program, train)
+        if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
+            _check_causal(comparison, program)
         comparison.check_graphs(graphs, parts, trainable, frozen)
         reads_padding = _check_splitting(comparison, drafted, program, samples)
     if not learns:  # last, because the comparison may know the cause
@@ -164,6 +167,22 @@ def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Progr
     first, *_ = program.micro_batches(samples.take(np.arange(size)))
     comparison.check_repeatable(_as_part(program, first, first.bucket), min(REPETITIONS, affordable // size))
     _check_splitting(comparison, drafted, program, samples)
+
+
+def _check_causal(comparison: Comparison, program: Program) -> None:
+    """Require that what follows a text does not change its loss. The loss of a language model masks no padding."""
+    tokens = np.arange(1, 1 + PROBE_TOKENS, dtype=np.int32)[None]
+    arrays = {feed.name: tokens for feed in program.manifest.feeds}
+    alone, followed = (
+        WeightedBatch(_padded(program, arrays, length), np.ones(1, np.float32), np.zeros(1, np.int32))
+        for length in (PROBE_TOKENS, 2 * PROBE_TOKENS)
+    )
+    if comparison.effect_of_splitting(alone, [followed], backward=False):
+        raise UnsupportedModelError(
+            "the model reads later tokens, so it would copy the next one instead of learning to predict it",
+            expected="a model that generates text from left to right",
+            remedy=ANOTHER_MODEL,
+        )
 
 
 def _by_length(samples: Samples) -> Samples:

@@ -20,6 +20,7 @@ from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.hub import require_model
 from tests.support.ipfs.datasets import picture
 from tests.support.seeds import SEED
+from tests.support.training.pretrained import save_model
 
 with seeded(SEED):
     TABLE = {"x": torch.randn(64, 6), "y": torch.arange(64) % 3}
@@ -298,6 +299,16 @@ def test_an_architecture_that_reads_its_padding_is_accepted_with_a_warning(ipfs,
     config = transformers.ConvBertConfig(vocab_size=300, num_hidden_layers=2, initializer_range=0.3, **sizes)
     config.save_pretrained(tmp_path)
     assert "reads_padding" in [each.kind for each in check_transformer(ipfs, tmp_path, "text").warnings()]
+
+
+@pytest.mark.slow
+def test_a_language_model_that_sees_the_token_that_it_should_predict_is_refused(ipfs, tmp_path):
+    save_model("llama", tmp_path, is_causal=False)
+    rows = ({"text": f"Ferry {number}"} for number in range(10, 34))  # equally long, so that none is padded
+    data = sharded.write(ipfs, [Column("text", "text")], rows, license_name="none")
+    options = TrainingOptions(micro_batch=2)
+    with pytest.raises(HydraError, match="reads later tokens"):
+        check_draft(ipfs, planner.draft(ipfs, str(tmp_path), data, options, print), options)
 
 
 @pytest.mark.slow
