@@ -44,6 +44,7 @@ from hydra_node.roles.sponsor.recipe import (
     RECIPE_FILE,
     RECIPE_KEY,
     SCALES_PREFIX,
+    UNROUNDED_FOLDER,
     WEIGHTS_FILE,
     FloatType,
     ModuleRecipe,
@@ -77,7 +78,7 @@ tags: [hydra]
 ```python
 {usage}
 ```
-{adapter}"""
+{adapter}{rounding}"""
 _ADAPTER_USAGE = """
 The folder `{folder}` holds only what was trained. To apply it to the base model:
 ```python
@@ -88,6 +89,10 @@ config = AutoConfig.from_pretrained(".")
 base = {auto_class}.from_pretrained("BASE MODEL", config=config{options})
 model = PeftModel.from_pretrained(base, "{folder}")
 ```
+"""
+_ROUNDING = """
+The metrics were measured before the weights were rounded to {dtype}, which can undo much of a short training.
+{remedy}
 """
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
     None: "- Loss and accuracy are per predicted token.",
@@ -297,6 +302,18 @@ def _adapter_usage(recipe: Recipe) -> str:
     return _ADAPTER_USAGE.format(folder=ADAPTER_FOLDER, auto_class=auto_class, options=options)
 
 
+def _describe_rounding(recipe: Recipe) -> str:
+    if not isinstance(recipe, TransformersRecipe) or recipe.dtype is FloatType.FLOAT32:
+        return ""
+    if recipe.needs_unrounded_copy:
+        remedy = f'`from_pretrained(".", subfolder="{UNROUNDED_FOLDER}")` loads them as they were trained.'
+    elif recipe.lora:
+        remedy = "The adapter is not rounded."
+    else:
+        return ""
+    return _ROUNDING.format(dtype=recipe.dtype, remedy=remedy)
+
+
 def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
     dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
     if has_8_bits:
@@ -359,4 +376,5 @@ def _model_card(
         warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),
         usage=_usage(recipe),
         adapter=_adapter_usage(recipe),
+        rounding=_describe_rounding(recipe),
     )

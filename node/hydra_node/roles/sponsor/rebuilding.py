@@ -8,6 +8,7 @@ import json
 import logging
 import math
 import re
+import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -24,7 +25,13 @@ from hydra_node.compute.exact.weights import CompactWeight, Encoding, widen
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.roles.sponsor import base_model, chat_format
-from hydra_node.roles.sponsor.recipe import ADAPTER_FOLDER, SCALES_PREFIX, WEIGHTS_FILE, TransformersRecipe
+from hydra_node.roles.sponsor.recipe import (
+    ADAPTER_FOLDER,
+    SCALES_PREFIX,
+    UNROUNDED_FOLDER,
+    WEIGHTS_FILE,
+    TransformersRecipe,
+)
 
 _ADAPTER_FILE = "adapter_model.safetensors"
 _ADAPTER_NAME = "default"
@@ -51,7 +58,8 @@ _log = logging.getLogger(__name__)
 def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path) -> None:
     """Write a model, with any adapters merged, and its tokenizer or image processor. Call it in a sandbox.
 
-    The adapters are also written alone, in peft's format, into the subfolder ADAPTER_FOLDER.
+    The adapters are also written alone, in peft's format, into the subfolder ADAPTER_FOLDER. If all weights
+    were trained and are rounded to 16 bits, the subfolder UNROUNDED_FOLDER holds them in float32.
 
     Args:
         recipe: The job's task and adapters.
@@ -73,11 +81,18 @@ def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tenso
         if recipe.lora:
             model.add_adapters()
             model.save_adapters(folder / ADAPTER_FOLDER)
-        model.save(folder)
+        if recipe.needs_unrounded_copy:
+            model.save(folder / UNROUNDED_FOLDER, torch.float32)
+        model.save(folder, getattr(torch, recipe.dtype))
+        if model.skeleton.can_generate():
+            model.skeleton.generation_config.save_pretrained(folder)
     for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
         files.setdefault(file.name, file.read_bytes())
     with pretrained.library_errors("save the tokenizer or image processor"):
         _save_processor(files, folder)
+    if recipe.needs_unrounded_copy:
+        for file in folder.glob("generation_config.json"):  # only now that it is harmless
+            shutil.copy(file, folder / UNROUNDED_FOLDER)
 
 
 @dataclass
@@ -138,17 +153,14 @@ class _Model:
             if ".lora_" in name:
                 adapter.copy_(self._read(name))
 
-    def save(self, folder: Path) -> None:
+    def save(self, folder: Path, dtype: torch.dtype) -> None:
         """Write the config and the merged weights, as `save_pretrained` would."""
-        dtype = getattr(torch, self.recipe.dtype)
         config = self.skeleton.config
         config.architectures = [type(self.skeleton).__name__]
         for part in filter(None, (config, *(getattr(config, name) for name in config.sub_configs))):
             # A regression is loaded in float32, because a score in 16 bits would have only two or three digits.
             part.dtype = torch.float32 if self.scaled else dtype
         config.save_pretrained(folder)
-        if self.skeleton.can_generate():
-            self.skeleton.generation_config.save_pretrained(folder)
 
         # A scaled output may exceed float16, and some architectures name further weights that need all 32 bits.
         sensitive = getattr(self.skeleton, "_keep_in_fp32_modules_strict", None) or ()

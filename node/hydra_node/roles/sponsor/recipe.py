@@ -14,6 +14,7 @@ from hydra_node.errors import UnsupportedModelError
 RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
 ADAPTER_FOLDER = "adapter"
+UNROUNDED_FOLDER = "float32"
 SCALES_PREFIX = "scales/"
 """Precedes the name of an 8-bit weight to name its scales, in the file from which a model is rebuilt."""
 RECIPE_KEY = "hydra"
@@ -120,6 +121,11 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     output_scaling: tuple[float, float] | None = None
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
     dtype: FloatType = FloatType.FLOAT32
+
+    @property
+    def needs_unrounded_copy(self) -> bool:
+        """Whether an export rounds trained base weights, whose changes are often smaller than a step of 16 bits."""
+        return self.dtype is not FloatType.FLOAT32 and not self.lora and not self.head_only
 
     def describe(self) -> str:
         """Return which weights are trained, such as "LoRA rank 8"."""

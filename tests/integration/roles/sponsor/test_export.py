@@ -43,9 +43,9 @@ def save_base(kind, folder, dtype, **config):
     return folder
 
 
-def create_job(ipfs, base, data):
-    """Return a LoRA job's program, and parameters that differ everywhere from the initial ones."""
-    options = TrainingOptions(lora=2, steps=2, batch=2)
+def create_job(ipfs, base, data, lora=2):
+    """Return a job's program, and parameters that differ everywhere from the initial ones."""
+    options = TrainingOptions(lora=lora, steps=2, batch=2)
     draft = planner.draft(ipfs, str(base), sharded.write(ipfs, *data, license_name="MIT"), options, lambda _: None)
     program = open_program(ipfs, planner.store(ipfs, draft, options))
     parameters = program.read_parameters()
@@ -105,6 +105,19 @@ def test_weights_are_rounded_once_and_stay_tied(ipfs, tmp_path):
     assert merged[f"{layer}.weight"].equal((original[f"{layer}.weight"].float() + 2 * (up @ down)).bfloat16())
     model = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
     assert model.lm_head.weight is model.model.embed_tokens.weight
+
+
+def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_adapters(ipfs, tmp_path):
+    program, _ = create_job(ipfs, save_model("llama", tmp_path / "base"), ANSWERS, lora=0)
+    parameters = program.read_parameters() * np.float32(1.001)
+    checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
+    export.write_folder(ipfs, export.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+
+    assert transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").dtype is torch.bfloat16
+    assert 'subfolder="float32"' in (tmp_path / "out" / "README.md").read_text()
+    exact = transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out", subfolder="float32").state_dict()
+    for name, trained in program.unflatten(parameters).items():
+        assert exact[name].numpy().tobytes() == trained.tobytes(), name
 
 
 def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monkeypatch):

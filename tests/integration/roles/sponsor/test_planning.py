@@ -334,7 +334,8 @@ def test_an_export_hands_on_no_code_path_or_pickle(ipfs, draft, tmp_path):
     out = tmp_path / "out"
     out.mkdir()
     export.save_model(program, program.read_parameters(), out)
-    assert [path.name for path in out.iterdir() if b"evil" in path.read_bytes()] == ["chat_template.original.txt"]
+    files = [path for path in out.rglob("*") if path.is_file()]
+    assert [path.name for path in files if b"evil" in path.read_bytes()] == ["chat_template.original.txt"]
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)
     assert tokenizer.apply_chat_template([{"role": "user", "content": "evil"}], tokenize=False) == "<user>evil</s>"
 
