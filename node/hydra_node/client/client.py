@@ -294,7 +294,7 @@ class Client:
             raise InvalidOptionError(
                 "invalid CPU limits", expected="at least 1 thread, and a cpu_limit above 0, up to 1"
             )
-        devices.require(device)
+        devices.require_present(device)
         memory_bytes = None if memory_limit is None else int(memory_limit * 1e6)
         worker = WorkerOptions(cpu_limit=cpu_limit, device=device, memory_limit=memory_bytes, threads=threads)
         availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)

@@ -9,6 +9,7 @@ from unittest import mock
 import numpy as np
 import pytest
 
+from hydra_node import Client
 from hydra_node.client import diagnosis
 from hydra_node.compute.exact import devices, self_test
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
@@ -150,6 +151,12 @@ def test_a_graph_with_too_many_different_chains_is_not_compiled(monkeypatch):
 def test_a_missing_device_is_replaced_by_the_cpu(caplog):
     assert devices.tested_executor({}, "opencl:99").device == CPU
     assert "there is no device opencl:99" in caplog.text
+
+
+def test_a_trainer_does_not_start_with_a_device_that_does_not_exist():
+    client = mock.Mock(spec=Client, session=None)
+    with pytest.raises(DeviceError, match="there is no device opencl:99"):
+        Client.train(client, stake="100", device="opencl:99")
 
 
 def test_doctor_gives_each_device_its_verdict(monkeypatch):

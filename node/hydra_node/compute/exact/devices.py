@@ -72,6 +72,17 @@ def require(requested: str) -> None:
     self_test.check(REFERENCE if requested == REFERENCE else CPU)
 
 
+def require_present(requested: str) -> None:
+    """Check like `require`, and that this machine has the OpenCL device, if one is named. This loads the drivers.
+
+    Raises:
+        DeviceError: There is no such device.
+    """
+    require(requested)
+    if requested not in (AUTO, CPU, REFERENCE):
+        _drivers().find(requested)
+
+
 def tested_executor(
     frozen: Mapping[str, Frozen], requested: str = CPU, threads: int = 1, *, cache_weights: bool = True
 ) -> Executor:
