@@ -44,7 +44,7 @@ from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.options import AUDIT_RATE, TrainingOptions, check_overrides
+from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
 from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import extras
 from hydra_node.system.allocator import release_freed_memory
@@ -192,8 +192,11 @@ class JobCreation:
             self.provisional.add(str(draft.dataset))
             checks: list[GradientCheck] = []
             report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
-            options = await asyncio.to_thread(self._options_within_ceiling)
-            spec = await asyncio.to_thread(planner.store, host.ipfs, draft, options, checks.append)
+            limits = await asyncio.to_thread(self.session.signer.escrow.limits)
+            store = partial(
+                planner.store, note=partial(_note, report), ceiling_bytes=limits.max_memory_bytes or math.inf
+            )
+            spec = await asyncio.to_thread(store, host.ipfs, draft, request.training, checks.append)
             self.provisional.add(spec.program)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
@@ -203,12 +206,6 @@ class JobCreation:
         release_freed_memory()
         price = await asyncio.to_thread(self._quote, plan.spec, plan.samples_per_s, plan.input_bytes)
         return self._review(plan._replace(spec=price.spec), price, checks[0], report), price
-
-    def _options_within_ceiling(self) -> TrainingOptions:
-        """Return the request's options, for a machine no larger than the smallest that a validator may have."""
-        options = self.request.training
-        validator_memory = self.session.signer.escrow.limits().max_memory_bytes / 1e9 or math.inf
-        return replace(options, memory=min(options.memory, validator_memory))
 
     async def _draft(self, host: Host, report: Listener) -> Draft:
         from hydra_node.roles.sponsor import custom, planner

@@ -36,11 +36,13 @@ class Budget:
         machine_bytes: The nominal memory of the smallest machine, of which a job may use JOB_SHARE.
         batch_bytes: What the samples of one step take of that.
         frequencies: How often each bucket is used, in any unit. Default: equally often.
+        ceiling_bytes: The most `machine_bytes` that the network allows.
     """
 
     machine_bytes: float = math.inf
     batch_bytes: int = 0
     frequencies: Mapping[int, float] = field(default_factory=dict)
+    ceiling_bytes: float = math.inf
 
 
 class MemoryPlan(NamedTuple):
@@ -59,6 +61,15 @@ class MemoryPlan(NamedTuple):
     encodings: Mapping[str, Encoding]
     cache_weights: bool
     nbytes: int
+
+    def slowdowns(self) -> list[str]:
+        """Return what trainers do that saves memory and costs time, as phrases for the sponsor."""
+        phrases = []
+        if not self.cache_weights:
+            phrases.append("convert the frozen weights again for each micro-batch")
+        if self.recomputed:
+            phrases.append("recompute activations")
+        return phrases
 
 
 class MemoryPlanner:
@@ -84,6 +95,7 @@ class MemoryPlanner:
         available = JOB_SHARE * budget.machine_bytes - fixed_bytes
         # Whether the job takes local steps is decided later. Leave room for them, but never at the cost of precision.
         comfortable = available - (vector_bytes(parameters, VECTORS + LOCAL_VECTORS) - vector_bytes(parameters))
+        least_bytes = []
         for lossless in (True, False):
             encodings = self._encodings(lossless)
             fitting = list(self._fitting(encodings, comfortable))
@@ -92,13 +104,8 @@ class MemoryPlanner:
             smallest = self._smallest(encodings)
             if smallest.nbytes <= available:
                 return smallest
-        needed = math.ceil((fixed_bytes + smallest.nbytes) / JOB_SHARE / 1e9)
-        raise InvalidRequestError(
-            f"the job does not fit a machine with {budget.machine_bytes / 1e9:g} GB of memory",
-            expected=f"{needed} GB, of which it would use {(fixed_bytes + smallest.nbytes) / 1e9:.1f}",
-            remedy=f"pass --memory {needed}, which excludes smaller machines; or use --lora, a smaller --max-length "
-            "or --micro-batch, or a smaller model",
-        )
+            least_bytes.append(fixed_bytes + smallest.nbytes)
+        raise _refusal(budget, *least_bytes)
 
     def smallest(self, *, lossless: bool) -> MemoryPlan:
         """Return the plan that takes the least memory, either without changing a weight or with weights of 8 bits."""
@@ -166,3 +173,24 @@ class MemoryPlanner:
         """Return the frozen elements that the products of a graph read, counting each product anew."""
         operands = [view for node in graph.nodes if node.operator is Operator.MATMUL for view in node.operands]
         return sum(view.size for view in operands if graph.nodes[view.node].name in self._frozen)
+
+
+def _refusal(budget: Budget, lossless_bytes: int, rounded_bytes: int) -> InvalidRequestError:
+    """Explain that no plan fits, given the least that the job needs with unchanged weights and with 8-bit weights."""
+    lossless_gb, rounded_gb = (math.ceil(nbytes / JOB_SHARE / 1e9) for nbytes in (lossless_bytes, rounded_bytes))
+    ceiling_gb = budget.ceiling_bytes / 1e9
+    choices = []
+    if lossless_gb <= ceiling_gb:
+        choices.append(f"--memory {lossless_gb}")
+    if rounded_gb < lossless_gb and rounded_gb <= ceiling_gb:
+        choices.append(f"--memory {rounded_gb} to round the frozen weights to 8 bits")
+    shrink = "use a smaller --max-length or --micro-batch, fewer trainable parameters (see --lora) or a smaller model"
+    if choices:
+        remedy = f"pass {', or '.join(choices)}, which excludes smaller machines; or {shrink}"
+    else:
+        remedy = f"this network's validators may have only {ceiling_gb:g} GB, so {shrink}"
+    return InvalidRequestError(
+        f"the job does not fit a machine with {budget.machine_bytes / 1e9:g} GB of memory: it needs at least "
+        f"{rounded_bytes / 1e9:.2f} GB, and may use {JOB_SHARE * budget.machine_bytes / 1e9:.2f} GB of such a machine",
+        remedy=remedy,
+    )

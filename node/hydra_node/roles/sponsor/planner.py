@@ -1,6 +1,7 @@
 """From a model and data to the spec of a job, in three stages: `draft`, `store` and `finalize`. All of them block."""
 
 import contextlib
+import math
 import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -92,6 +93,9 @@ def store(
     drafted: Draft,
     options: TrainingOptions,
     report: Callable[[GradientCheck], object] = lambda _: None,
+    *,
+    note: Note = lambda _: None,
+    ceiling_bytes: float = math.inf,
 ) -> TrainingSpec:
     """Trace a draft, check and store its program, and return a synchronous spec that still lacks its first gradient.
 
@@ -100,6 +104,8 @@ def store(
         drafted: The model, its loss and its data.
         options: The sponsor's choices.
         report: Receives the result of the comparison with plain torch.
+        note: Receives what is done to fit the memory.
+        ceiling_bytes: The memory of the smallest machine that a validator may have. It limits `options.memory`.
 
     Raises:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
@@ -107,11 +113,16 @@ def store(
         InvalidRequestError: The job does not fit `options.memory`, or its gradient is zero or not finite.
         InvalidSpecError: An option is outside the limits of a spec.
     """
+    options = replace(options, memory=min(options.memory, ceiling_bytes / 1e9))
     share = drafted.schedule["global_batch"] / options.min_trainers
     shapes = _choose_buckets(drafted, options, share)
     with _naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
-    plan = traced.fastest_plan(_budget(drafted, options, shapes, share))
+    budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
+    plan = traced.fastest_plan(budget)
+    if slowdowns := plan.slowdowns():
+        limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
+        note(f"to fit a machine with {options.memory:g} GB ({limit}), trainers {' and '.join(slowdowns)}")
     with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:
         folder = Path(name)
         for file_name, content in drafted.files.items():

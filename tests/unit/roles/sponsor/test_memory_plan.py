@@ -18,7 +18,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.roles.sponsor import base_model, packaging
 from hydra_node.roles.sponsor.draft import token_loss
-from hydra_node.roles.sponsor.memory_plan import JOB_SHARE, Budget
+from hydra_node.roles.sponsor.memory_plan import JOB_SHARE, Budget, MemoryPlanner
 from hydra_node.roles.sponsor.options import InvalidRequestError
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks import vocabulary
@@ -72,12 +72,14 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
     (fastest, program), *_ = plans
     assert fastest.cache_weights
     assert not fastest.recomputed
+    assert not fastest.slowdowns()
     assert Encoding.BFLOAT16 in fastest.encodings.values()
     is_rounded = [Encoding.INT8 in plan.encodings.values() for plan, _ in plans]
     assert is_rounded == sorted(is_rounded)
     assert is_rounded[-1]
     last_lossless, _ = plans[is_rounded.index(True) - 1]
     assert not last_lossless.cache_weights
+    assert "recompute activations" in last_lossless.slowdowns()
     assert last_lossless.recomputed == {64}, "the short bucket needs no recomputation"
 
     samples = random_samples(program, 4, np.random.default_rng(0))
@@ -91,6 +93,36 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
                 expected.vector.tobytes(),
                 expected.trace.tobytes(),
             )
+
+
+def refusal(budget):
+    with pytest.raises(InvalidRequestError) as caught:
+        traced().fastest_plan(budget)
+    return str(caught.value)
+
+
+def batch_bytes_that_need_8_bits(machine_bytes):
+    """Return the size of a batch that leaves a machine room for the weights in 8 bits, but not in 16."""
+    planner = MemoryPlanner(traced().graphs, traced().frozen)
+    lossless, rounded = (planner.smallest(lossless=each).nbytes for each in (True, False))
+    parameters = sum(each.numel() for each in language_model(intermediate_size=2048).parameters() if each.requires_grad)
+    return int(JOB_SHARE * machine_bytes) - profiler.vector_bytes(parameters) - (lossless + rounded) // 2
+
+
+def test_a_refusal_says_which_memory_costs_precision():
+    batch_bytes = batch_bytes_that_need_8_bits(2e9)
+    assert "pass --memory 3, or --memory 2 to round the frozen weights" in refusal(Budget(1e9, batch_bytes))
+    for machine_bytes, is_rounded in ((2e9, True), (3e9, False)):
+        plan = traced().fastest_plan(Budget(machine_bytes, batch_bytes))
+        assert (Encoding.INT8 in plan.encodings.values()) == is_rounded
+
+
+def test_a_refusal_advises_no_memory_above_the_networks_ceiling():
+    batch_bytes = batch_bytes_that_need_8_bits(2e9)
+    assert "pass --memory 2 to round" in refusal(Budget(1e9, batch_bytes, ceiling_bytes=2e9))
+    hopeless = refusal(Budget(1e9, batch_bytes, ceiling_bytes=1e9))
+    assert "pass --memory" not in hopeless
+    assert "validators may have only 1 GB" in hopeless
 
 
 def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):
