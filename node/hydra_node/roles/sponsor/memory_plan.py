@@ -62,10 +62,10 @@ class MemoryPlan(NamedTuple):
     cache_weights: bool
     nbytes: int
 
-    def slowdowns(self) -> list[str]:
+    def slowdowns(self, *, has_frozen_weights: bool) -> list[str]:
         """Return what trainers do that saves memory and costs time, as phrases for the sponsor."""
         phrases = []
-        if not self.cache_weights:
+        if has_frozen_weights and not self.cache_weights:
             phrases.append("convert the frozen weights again for each micro-batch")
         if self.recomputed:
             phrases.append("recompute activations")

@@ -120,7 +120,8 @@ def store(
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
     budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
     plan = traced.fastest_plan(budget)
-    if slowdowns := plan.slowdowns():
+    has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
+    if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
         note(f"to fit a machine with {options.memory:g} GB ({limit}), trainers {' and '.join(slowdowns)}")
     with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:

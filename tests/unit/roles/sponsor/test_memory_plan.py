@@ -72,14 +72,15 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
     (fastest, program), *_ = plans
     assert fastest.cache_weights
     assert not fastest.recomputed
-    assert not fastest.slowdowns()
+    assert not fastest.slowdowns(has_frozen_weights=True)
     assert Encoding.BFLOAT16 in fastest.encodings.values()
     is_rounded = [Encoding.INT8 in plan.encodings.values() for plan, _ in plans]
     assert is_rounded == sorted(is_rounded)
     assert is_rounded[-1]
     last_lossless, _ = plans[is_rounded.index(True) - 1]
     assert not last_lossless.cache_weights
-    assert "recompute activations" in last_lossless.slowdowns()
+    assert len(last_lossless.slowdowns(has_frozen_weights=True)) == 2
+    assert last_lossless.slowdowns(has_frozen_weights=False) == ["recompute activations"]
     assert last_lossless.recomputed == {64}, "the short bucket needs no recomputation"
 
     samples = random_samples(program, 4, np.random.default_rng(0))
