@@ -133,3 +133,5 @@ def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monk
     assert exported["model.embed_tokens.weight"].equal(torch.from_numpy(widen(stored)).bfloat16())
     card = (tmp_path / "out" / "README.md").read_text()
     assert "only in 8 bits" in card and "PeftModel" in card
+    assert "before the weights were rounded to bfloat16" in card
+    assert "Replace `BASE MODEL`" in card
