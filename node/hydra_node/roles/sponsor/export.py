@@ -80,8 +80,7 @@ tags: [hydra]
 ```
 {adapter}{rounding}"""
 _ADAPTER_USAGE = """
-The folder `{folder}` holds only what was trained, without rounding. Replace `BASE MODEL` with the name or folder of
-the base model to apply it:
+The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model's name or folder:
 ```python
 from peft import PeftModel
 from transformers import AutoConfig, {auto_class}
@@ -317,16 +316,9 @@ def _describe_rounding(recipe: Recipe) -> str:
 
 def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
     dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
-    sentences: list[str] = [dtype]
-    if dtype is not FloatType.FLOAT32:
-        sentences.append(
-            f"The metrics were measured before the weights were rounded to {dtype}, which can undo much of a short job"
-        )
     if has_8_bits:
-        sentences.append(
-            "The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
-        )
-    return ". ".join(sentences)
+        return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
+    return dtype
 
 
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
