@@ -24,9 +24,7 @@ from hydra_node.errors import HydraError
 
 MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
-COST_TOLERANCE = (
-    4  # the costs that an honest sponsor states for its buckets are only roughly proportional to their work
-)
+COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
 # and 2 for temporaries that the allocator retains
 VECTORS = 12
