@@ -3,6 +3,7 @@
 import copy
 import json
 import re
+from unittest.mock import Mock
 
 import huggingface_hub
 import pytest
@@ -174,8 +175,8 @@ def test_a_refusal_names_the_architecture_and_asks_for_no_change_to_its_code(sto
 
 def test_a_mixture_of_experts_is_refused_before_its_weights_are_downloaded(tmp_path, monkeypatch):
     transformers.MixtralConfig().save_pretrained(tmp_path)
-    requests = []
-    monkeypatch.setattr(huggingface_hub, "snapshot_download", lambda _name, **given: requests.append(given) or tmp_path)
+    download = Mock(return_value=tmp_path)
+    monkeypatch.setattr(huggingface_hub, "snapshot_download", download)
     with pytest.raises(UnsupportedModelError, match="mixtral is a mixture of experts"):
         base_model.locate("owner/name", print)
-    assert [request["allow_patterns"] for request in requests] == [["config.json"]]
+    assert [call.kwargs["allow_patterns"] for call in download.call_args_list] == [["config.json"]]
