@@ -29,9 +29,9 @@ from typing import NamedTuple, Self
 from hydra_node.errors import HydraError
 
 PREFIX = "10.78.0"
-_TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
+TUNSETIFF, _TUNSETOFFLOAD = 0x400454CA, 0x400454D0
 _CLONE_NEWNET = 0x40000000
-_IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
+IFF_TUN, IFF_NO_PI, _IFF_VNET_HDR = 0x0001, 0x1000, 0x4000
 _CHECKSUMS_AND_LARGE_TCP = 0x01 | 0x02
 _VIRTIO_HEADER = 10
 _PROTOCOL, _DESTINATION = _VIRTIO_HEADER + 9, _VIRTIO_HEADER + 19
@@ -54,11 +54,12 @@ class NamespacesUnavailableError(HydraError):
     """Network namespaces are unavailable on this system or to this user."""
 
 
-def ip(*arguments: str) -> None:
-    """Run `ip`. Raises NamespacesUnavailableError with its stderr on failure."""
+def ip(*arguments: str) -> str:
+    """Run `ip` and return its output. Raises NamespacesUnavailableError with its stderr on failure."""
     done = subprocess.run(["ip", *arguments], check=False, capture_output=True, text=True)
     if done.returncode:
         raise NamespacesUnavailableError(f"network namespaces: ip {' '.join(arguments)}: {done.stderr.strip()}")
+    return done.stdout
 
 
 def _setns(namespace: int) -> None:
@@ -197,8 +198,8 @@ class SlowLinks(Network):
             device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             self._devices.append(device)
             name = f"hydra{os.getpid() % 10**6}-{host}"
-            flags = _IFF_TUN | _IFF_NO_PI | _IFF_VNET_HDR
-            fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH14x", name.encode(), flags))
+            flags = IFF_TUN | IFF_NO_PI | _IFF_VNET_HDR
+            fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH14x", name.encode(), flags))
             if link.rate >= OFFLOAD_RATE:
                 fcntl.ioctl(device, _TUNSETOFFLOAD, _CHECKSUMS_AND_LARGE_TCP)
             queue = min(MAX_QUEUE_PACKETS, math.ceil(link.rate * MAX_QUEUE_SECONDS / MTU))

@@ -294,6 +294,7 @@ class PeerNode:
             tasks.start(node._transport.keep_alive())
             tasks.start(node.dht.run())
             tasks.start(node._save_loop())
+            tasks.start(node._relay.report())
             advertised = node._transport.addresses
             if advertised and not ip_address(advertised[0].host).is_loopback:
                 tasks.start(node._reachability.run(advertised))

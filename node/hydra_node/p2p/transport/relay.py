@@ -38,6 +38,7 @@ CHUNK = 64 * 1024
 WINDOW = 8
 """Maximum chunks in flight per direction."""
 MAX_TUNNELS = 256
+REPORT_SECONDS = 10.0
 
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
 Circuit = tuple[PeerId, str, bytes]
@@ -73,6 +74,17 @@ class Relay:
         self._connection = connection
         self.enabled = rate > 0
         self._scheduler = UploadScheduler(rate or None)
+        self.bytes_relayed = 0
+
+    async def report(self) -> None:
+        """Log how much of this node's uplink goes to other peers' traffic, until canceled."""
+        while True:
+            before = self.bytes_relayed
+            try:
+                await asyncio.sleep(REPORT_SECONDS)
+            finally:
+                if self.bytes_relayed > before:
+                    log.info("relayed %d bytes between other peers", self.bytes_relayed - before)
 
     async def serve(self, sender: PeerId, message: Message) -> Message:
         """Forward a chunk and return the response. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
@@ -83,6 +95,7 @@ class Relay:
         connection = self._connection(PeerId(routing.peer))
         if connection is None or routing.peer == sender:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
+        self.bytes_relayed += len(message.payload)
         source = self._connection(sender) if routing.port else None
         host = source.host if source else ""
         header = msgspec.msgpack.encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
