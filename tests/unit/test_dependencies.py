@@ -46,7 +46,7 @@ def test_declared_dependencies_match_imports() -> None:
     sources = [path for root in ("node", "validator") for path in (ROOT / root).rglob("*.py")]
     modules = {module for path in sources for module in imported(path.read_text(encoding="utf-8"))}
     modules -= {*sys.stdlib_module_names, "hydra_node", "hydra_validator", *OPTIONAL}
-    known = packages_distributions()
+    known = {**packages_distributions(), **{name: ["pywin32"] for name in modules if name.startswith("win32")}}
     used = {module: {canonical(name) for name in known.get(module, [module])} for module in modules}
     assert {module: names for module, names in used.items() if not names & declared} == {}
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()

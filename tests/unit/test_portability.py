@@ -37,7 +37,7 @@ def test_only_an_unsupported_directory_fsync_is_ignored(tmp_path: Path, monkeypa
         write_private(tmp_path / "file", b"data")
 
 
-@pytest.mark.parametrize("code", ["import fcntl", "import os; os.pread", "from signal import SIGKILL"])
+@pytest.mark.parametrize("code", ["import os; os.sched_getaffinity", "from select import epoll"])
 def test_the_restricted_interpreter_hides_linux_from_hydra(code: str) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT / "tests/support/without_linux")}
     for package, status in (("hydra_node.p2p", 1), ("library", 0)):

@@ -1,4 +1,4 @@
-"""Rules for the processes that Hydra starts: none of them runs code from the current directory.
+"""How Hydra starts and ends processes on each system. None of them runs code from the current directory.
 
 People run commands inside folders that they have downloaded, such as a dataset or a model. By default, `python -m`
 and `python -c` import from the current directory first, so a file named `typer.py` there would run with the user's
@@ -8,13 +8,26 @@ wallet.
 import ctypes
 import os
 import signal
+import subprocess
 import sys
-from collections.abc import Sequence
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from types import FrameType
+from typing import Any
 
+if sys.platform == "win32":
+    from hydra_node.system import windows
+
+    KILL = signal.SIGTERM
+else:
+    KILL = signal.SIGKILL
+"""The signal that kills a process unconditionally. On Windows every signal does."""
 CHECKOUT = Path(__file__).resolve().parents[3]
 """The repository's root, if Hydra runs from one. Its tools are looked up here, never from the current directory."""
 _PR_SET_PDEATHSIG = 1
+_WATCH_SECONDS = 0.5
 
 
 def python_command(*arguments: str) -> list[str]:
@@ -33,11 +46,49 @@ def protect_descendants() -> None:
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
 
 
-def end_with_parent(parent: int, number: int) -> None:
-    """Have Linux send this process a signal when the process `parent` dies, even by SIGKILL. Only for Linux."""
-    ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
-    if os.getppid() != parent:  # it ended before that call
-        sys.exit(1)
+def spawn(
+    command: Sequence[str], environment: Mapping[str, str] | None = None, *, outlives: bool = False, **streams: Any
+) -> subprocess.Popen[bytes]:
+    """Start a process that Ctrl-C in the terminal does not reach. For a `python_command`, the PID is the interpreter's.
+
+    Args:
+        command: The program and its arguments.
+        environment: All its environment variables. By default, those of this process.
+        outlives: Whether it leaves this process's session. If not, Windows kills it when this process ends. On other
+            systems, the child has to call `end_with_parent` for that.
+        streams: `stdin`, `stdout` and `stderr`, as for `subprocess.Popen`.
+    """
+    if sys.platform == "win32":
+        return windows.spawn(command, os.environ if environment is None else environment, outlives=outlives, **streams)
+    group = None if outlives else 0  # a new session has a new group anyway
+    return subprocess.Popen(  # noqa: S603  this project's own commands, no shell
+        command, env=environment, start_new_session=outlives, process_group=group, **streams
+    )
+
+
+def end_with_parent(parent: int, number: int = KILL) -> None:
+    """Have this process receive a signal when the process `parent`, which started it with `spawn`, ends in any way."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
+        if os.getppid() != parent:  # it ended before that call
+            sys.exit(1)
+    elif sys.platform != "win32":  # there, `spawn` has arranged it
+        threading.Thread(target=_watch_parent, args=(parent, number), name="parent", daemon=True).start()
+
+
+def _watch_parent(parent: int, number: int) -> None:
+    while os.getppid() == parent:  # an orphan gets another parent
+        time.sleep(_WATCH_SECONDS)
+    os.kill(os.getpid(), number)
+
+
+def on_stop_request(handler: Callable[[int, FrameType | None], object]) -> None:
+    """Install a signal handler for Ctrl-C, and for every other way in which this process can be asked to exit."""
+    signal.signal(signal.SIGINT, handler)
+    signal.signal(signal.SIGTERM, handler)
+    if sys.platform == "win32":
+        signal.signal(signal.SIGBREAK, handler)
+        windows.accept_stop_requests()
 
 
 def tied_to_parent(command: Sequence[str]) -> list[str]:

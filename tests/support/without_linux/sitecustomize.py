@@ -1,20 +1,16 @@
-"""With this directory on PYTHONPATH, Hydra's modules find only what all platforms have. Libraries are unaffected."""
+"""With this directory on PYTHONPATH, Hydra's modules take their branches for macOS. Libraries are unaffected."""
 
 import builtins
 import re
-from asyncio.unix_events import _UnixSelectorEventLoop
 
-MODULES = {"fcntl", "grp", "pty", "pwd", "resource", "termios", "tty", "uvloop"}
 ATTRIBUTES = {
-    "os": r"fork|pread|pwrite|[rw].*v|sched_.*|posix_.*|fdatasync|sendfile|sysconf|statvfs|killpg|nice|uname|fch.*"
-    r"|[gs]et(e?[ug]id|sid|pgid|priority|loadavg)|O_(DIRECT.*|NO.*|CLOEXEC|TMPFILE|D?SYNC|PATH)",
-    "signal": r"SIG(KILL|HUP|USR.|STOP|CONT|PIPE|ALRM|CHLD|QUIT)|alarm|setitimer|pthread_.*",
-    "socket": r"AF_UNIX|TCP_(?!NODELAY).*|SO_(REUSEPORT|PEERCRED)|MSG_(DONTWAIT|NOSIGNAL|MORE)",
-    "select": r"epoll|poll",
-    "time": r"clock_.*|CLOCK_.*",
+    "os": r"sched_[gs]et.*|SCHED_(IDLE|BATCH)|posix_f.*|fdatasync|pipe2|(memfd|pidfd)_.*|O_(DIRECT|TMPFILE|PATH)",
+    "socket": r"TCP_(KEEPIDLE|USER_TIMEOUT|CORK|QUICKACK|INFO|CONGESTION)|SO_PEERCRED|MSG_MORE",
+    "select": r"epoll",
+    "time": r"CLOCK_BOOTTIME",
     "sys": "",
 }
-OVERRIDES = {("sys", "platform"): "win32", ("os", "name"): "nt"}
+OVERRIDES = {("sys", "platform"): "darwin"}
 original_import = builtins.__import__
 
 
@@ -30,11 +26,8 @@ class Restricted:
 
 def restricted_import(name, scope=None, *arguments, **keywords):
     ours = str((scope or {}).get("__package__")).startswith("hydra_node")
-    if ours and name in MODULES:
-        raise ModuleNotFoundError(f"{name} is not portable")
     module = original_import(name, scope or keywords.pop("globals", None), *arguments, **keywords)
     return Restricted(module) if ours and name in ATTRIBUTES else module
 
 
 vars(builtins)["__import__"] = restricted_import
-del _UnixSelectorEventLoop.add_signal_handler

@@ -4,7 +4,6 @@ import contextlib
 import faulthandler
 import os
 import pkgutil
-import signal
 import sys
 import traceback
 from pathlib import Path
@@ -35,11 +34,11 @@ def main(parent: int) -> None:
 
 
 def _confine(parent: int) -> None:
-    """Have Linux kill this process with its parent, and before any other if memory runs out."""
+    """End this process with its parent, and have Linux kill it before any other if memory runs out."""
+    end_with_parent(parent)
     if sys.platform == "linux":
         import resource
 
-        end_with_parent(parent, signal.SIGKILL)
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data
         with contextlib.suppress(OSError):  # some containers forbid it; the parent's limit still applies
             Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")

@@ -25,7 +25,7 @@ import msgspec
 import psutil
 
 from hydra_node.errors import HydraError
-from hydra_node.system.processes import python_command
+from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import wire
 
 POLL_SECONDS = 0.05
@@ -35,8 +35,9 @@ MAX_IDLE_BYTES = 1 << 30
 
 # An allowlist, because passwords and API keys can be in any other variable.
 _INHERITED = re.compile(
-    r"PATH|HOME|USER(NAME|PROFILE)?|SYSTEMROOT|LOCALAPPDATA|TMPDIR|TE?MP|LANG|XDG_CACHE_HOME|HYDRA_TRUSTED_MODELS"
+    r"PATH|HOME|USER(NAME|PROFILE)?|SYSTEMROOT|(LOCAL)?APPDATA|TMPDIR|TE?MP|LANG|XDG_CACHE_HOME|HYDRA_TRUSTED_MODELS"
     r"|(PYTHON|PYTORCH|TORCH).*|(LC|LD|DYLD|OMP|MKL|OPENBLAS|NPY|NUMBA|ATEN|RAY|RAYON|TOKENIZERS)_.*"
+    r"|PROCESSOR_.*"
     r"|(OCL|PYOPENCL|POCL|RUSTICL|CUDA|HIP|HSA|ROCR)_.*"  # they decide which device "opencl:0" is
 )
 
@@ -66,10 +67,7 @@ class _Child:
     @classmethod
     def start(cls, environment: dict[str, str]) -> Self:
         command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()))
-        # In a process group of its own, so that Ctrl-C reaches only the parent.
-        process = subprocess.Popen(  # noqa: S603  a fixed command
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment, process_group=0
-        )
+        process = spawn(command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         return cls(process, environment)
 
     def memory(self) -> int:

@@ -1,0 +1,112 @@
+"""What Windows offers in place of sessions and signals. Other packages reach it through `processes` and `supervisor`.
+
+A job object holds a process with all its descendants, and can kill them when its last handle is closed. Windows closes
+the handles of a process however it ends. So whoever holds that handle decides how long the members live.
+
+Source: https://learn.microsoft.com/windows/win32/procthread/job-objects
+"""
+
+import sys
+
+assert sys.platform == "win32"
+
+import functools
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import win32api
+import win32con
+import win32event
+import win32job
+
+
+def spawn(
+    command: Sequence[str], environment: Mapping[str, str], *, outlives: bool, **streams: Any
+) -> subprocess.Popen[bytes]:
+    """Start a process whose descendants end with it; see `processes.spawn`."""
+    if command[0] == sys.executable and sys.prefix != sys.base_prefix:
+        # A virtual environment's python.exe only launches the interpreter, so the caller would measure, pause and
+        # record the wrong process. `multiprocessing` bypasses it in the same way.
+        environment = {**environment, "__PYVENV_LAUNCHER__": sys.executable}
+        command = [vars(sys)["_base_executable"], *command[1:]]
+    start = functools.partial(subprocess.Popen[bytes], command, env=environment, **streams)
+
+    # A hidden console of its own. Ctrl-C and the closing of the user's terminal do not reach it.
+    flags = subprocess.CREATE_NO_WINDOW
+    breakaway = subprocess.CREATE_BREAKAWAY_FROM_JOB if outlives else 0
+    try:
+        process = start(creationflags=flags | breakaway)
+    except PermissionError:  # this process is in a job that nobody may leave, as under the Task Scheduler
+        process = start(creationflags=flags)
+
+    try:
+        _assign_to_jobs(process.pid, outlives=outlives)
+    except win32api.error as error:
+        if process.poll() is None:  # otherwise it has exited already, which the caller will report
+            process.kill()
+            raise OSError(None, error.strerror, command[0], error.winerror) from error
+    return process
+
+
+def _assign_to_jobs(pid: int, *, outlives: bool) -> None:
+    rights = win32con.PROCESS_SET_QUOTA | win32con.PROCESS_TERMINATE | win32con.PROCESS_DUP_HANDLE
+    child = win32api.OpenProcess(rights, False, pid)
+    if not outlives:
+        with _creating_job:  # a second job would lose its handle, and kill its member
+            win32job.AssignProcessToJobObject(_job_of_dependents(), child)
+
+    # The child gets the only lasting handle to the job of its own descendants.
+    family = _new_job()
+    win32job.AssignProcessToJobObject(family, child)
+    this_process = win32api.GetCurrentProcess()
+    in_child = win32api.DuplicateHandle(this_process, family, child, 0, False, win32con.DUPLICATE_SAME_ACCESS)
+    in_child.Detach()  # in this process its number means something else, which must not be closed
+    family.Close()
+
+
+_creating_job = threading.Lock()
+
+
+@functools.cache
+def _job_of_dependents() -> Any:
+    """Return the job whose members end with this process."""
+    return _new_job()
+
+
+def _new_job() -> Any:
+    job = win32job.CreateJobObject(None, "")
+    limits = win32job.QueryInformationJobObject(job, win32job.JobObjectExtendedLimitInformation)
+    flags = win32job.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE | win32job.JOB_OBJECT_LIMIT_BREAKAWAY_OK
+    limits["BasicLimitInformation"]["LimitFlags"] = flags
+    win32job.SetInformationJobObject(job, win32job.JobObjectExtendedLimitInformation, limits)
+    return job
+
+
+def accept_stop_requests() -> None:
+    """Raise SIGINT in this process whenever another one of the same user calls `request_stop`."""
+    requested = win32event.CreateEvent(None, False, False, _stop_event(os.getpid()))
+
+    def relay() -> None:
+        while True:
+            win32event.WaitForSingleObject(requested, win32event.INFINITE)
+            signal.raise_signal(signal.SIGINT)
+
+    threading.Thread(target=relay, name="stop requests", daemon=True).start()
+
+
+def request_stop(pid: int) -> bool:
+    """Ask a process to clean up and exit. Return False if it has not called `accept_stop_requests`."""
+    try:
+        requested = win32event.OpenEvent(win32event.EVENT_MODIFY_STATE, False, _stop_event(pid))
+    except win32api.error:
+        return False
+    win32event.SetEvent(requested)
+    return True
+
+
+def _stop_event(pid: int) -> str:
+    return rf"Local\hydra-stop-{pid}"

@@ -1,0 +1,57 @@
+#!/usr/bin/env bash
+# Build build/windows: a Windows Python under Wine, with the base installation and pytest in a virtual environment.
+# Hydra itself is imported from the checkout, so the environment always runs the current source:
+#
+#     build/windows/python -m hydra_node --version
+set -euo pipefail
+cd "$(dirname "$0")/.."
+folder=$PWD/build/windows
+version=3.12
+
+require() {
+    command -v "$1" >/dev/null || { echo "the Windows tests need $1; $2" >&2; exit 2; }
+}
+[[ $(uname -sm) == "Linux x86_64" ]] || { echo "the Windows tests need Linux on x86-64" >&2; exit 2; }
+for program in wine wineserver ld; do
+    require $program "on Debian and Ubuntu run: sudo apt-get install --no-install-recommends wine wine64 binutils"
+done
+require micromamba "see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html"
+
+rm -rf "$folder"
+cpython=$folder/cpython
+micromamba create --yes --quiet --prefix "$cpython" --platform win-64 --channel conda-forge python=$version
+# micromamba also makes the `lib` of a Linux Python, which Windows cannot tell from `Lib`.
+rm -rf "${cpython:?}/lib"
+# Two gaps in Wine 8. WMI queries crash, and Python does without them if this module is missing.
+rm "$cpython/DLLs/_wmi.pyd"
+# And Rust's standard library takes random bytes from a DLL that does not exist. This one forwards to RtlGenRandom.
+echo 'EXPORTS ProcessPrng = advapi32.SystemFunction036' >"$folder/random.def"
+ld -m i386pep --shared --entry 0 --output "$cpython/bcryptprimitives.dll" "$folder/random.def"
+
+cat >"$folder/wine" <<'END'
+#!/usr/bin/env bash
+# Run a Windows program.
+set -o pipefail
+export WINEPREFIX="$(dirname "$(realpath "$0")")/prefix" WINEDEBUG=-all LC_ALL=C.UTF-8
+# Microsoft's C runtime, which NumPy needs; no installers, debugger or menu entries.
+export WINEDLLOVERRIDES='ucrtbase,msvcp140,vcruntime140,vcruntime140_1=n,b;mscoree,mshtml,winedbg.exe,winemenubuilder.exe='
+unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
+# Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.
+{ : | wine "$@" 2>&1 >&3 3>&- | cat >&2; } 3>&1 | cat
+END
+cat >"$folder/python" <<'END'
+#!/usr/bin/env bash
+exec "$(dirname "$0")/wine" "$(dirname "$0")/venv/Scripts/python.exe" "$@"
+END
+chmod +x "$folder/wine" "$folder/python"
+"$folder/wine" winecfg -v win10
+
+# Users install into a virtual environment, whose python.exe is only a launcher. So the tests do too.
+"$folder/wine" "$cpython/python.exe" -m venv --without-pip build/windows/venv
+packages=$folder/venv/Lib/site-packages
+.venv/bin/uv pip install --quiet --python .venv/bin/python --target "$packages" --constraints requirements.lock \
+    --python-platform windows --python-version $version --editable . --group pyproject.toml:base-tests
+# The editable installation has recorded paths of Linux.
+rm "$packages"/__editable__*
+printf '../../../../../%s\n' node validator >"$packages/hydra.pth"
+"$folder/python" -m hydra_node --version
