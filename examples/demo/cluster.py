@@ -97,6 +97,8 @@ class Cluster(Supervisor):
         self.addresses: dict[str, str] = {}
         unset = ("HYDRA_RPC", "HYDRA_BOOTSTRAP", "HYDRA_LISTEN", "HYDRA_UPLOAD_LIMIT", "HYDRA_IPFS_API")
         self.env = {**dict.fromkeys(unset, ""), "HYDRA_DEPLOYMENT": str(self.folder / "deployment.json")}
+        # The user is waiting for these trainers, and they compete with the validators for one machine.
+        self.env |= {"HYDRA_PRIORITY": "normal", "HYDRA_ON_BATTERY": "yes"}
 
     @classmethod
     @contextlib.asynccontextmanager

@@ -21,7 +21,6 @@ from hydra_node.client.listing import NoSuchJobError, Summary
 from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
 from hydra_node.client.session import Session
-from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Deployed, Listener, NetworkJoined, Plan
 from hydra_node.system import extras
 
@@ -259,17 +258,19 @@ class Client:
         stake: Amount = "",
         follow: bool = False,
         min_pay: Amount = "",
-        threads: int = 1,
-        cpu_limit: float = 1.0,
+        threads: int | None = None,
+        cpu_limit: float | None = None,
         memory_limit: float | None = None,
         device: str = "cpu",
-        hours: str = "",
-        on_battery: bool = False,
+        hours: str | None = None,
+        on_battery: bool | None = None,
+        busy_limit: float | None = None,
         workload: Callable[..., TrainingWorkload] | None = None,
     ) -> Operation[None]:
         """Start a trainer in the background, which joins a job, computes its share and claims its pay.
 
-        The operation ends with the job. After a cancellation or a crash, another call resumes.
+        The operation ends with the job. After a cancellation or a crash, another call resumes. The `Limits` that you
+        leave out follow the settings, even while it runs. The priority of your process stays as it is.
 
         Args:
             job: The job's number. Default: an unfinished one of this wallet, or else the next that is open.
@@ -278,31 +279,34 @@ class Client:
             min_pay: Skip jobs that pay less per hour. Default: 0.1 tokens.
             threads: CPU threads that compute.
             cpu_limit: The highest fraction of the time to compute.
-            memory_limit: In MB. Default: none.
+            memory_limit: In MB.
             device: "cpu", "opencl:N" for a GPU that `diagnose` lists, or "auto" for whichever is faster.
             hours: Train only during these, such as "22:00-07:30".
             on_battery: Whether to train on battery power.
+            busy_limit: Pause while other programs use more than this fraction of the processor.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
         """
         from hydra_node.client import training
         from hydra_node.compute.engine.workload import WorkerOptions
         from hydra_node.compute.exact import devices
-        from hydra_node.roles.trainer.options import Availability, TimeRange, TrainerOptions
+        from hydra_node.roles.trainer.options import TrainerOptions
 
         require_type("job", job, int | None)
-        if threads < 1 or not 0 < cpu_limit <= 1:
-            raise InvalidOptionError(
-                "invalid CPU limits", expected="at least 1 thread, and a cpu_limit above 0, up to 1"
-            )
         devices.require_present(device)
-        memory_bytes = None if memory_limit is None else int(memory_limit * 1e6)
-        worker = WorkerOptions(cpu_limit=cpu_limit, device=device, memory_limit=memory_bytes, threads=threads)
-        availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
+        limits = training.limit_source(
+            self.config,
+            threads=threads,
+            cpu_limit=cpu_limit,
+            memory_limit=memory_limit,
+            hours=hours,
+            on_battery=on_battery,
+            busy_limit=busy_limit,
+        )
         folder = Node(self.session).folder / "training"
-        options = TrainerOptions(folder, job, worker=worker, availability=availability, follow=follow)
+        options = TrainerOptions(folder, job, worker=WorkerOptions(device=device), follow=follow)
         if workload is not None:
             options = replace(options, workload=workload)
-        return training.start(self.session, options, stake, min_pay)
+        return training.start(self.session, options, limits, stake, min_pay)
 
     # Data
 

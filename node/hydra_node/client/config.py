@@ -28,6 +28,13 @@ SETTINGS = {
     "listen": "HOST:PORT to listen on for peers; port 0 picks a free port",
     "data_dir": "directory for the node's blocks and state",
     "upload_limit": "maximum upload rate in MB/s",
+    "threads": "CPU threads with which a trainer computes",
+    "cpu_limit": "maximum fraction of the time that a trainer computes",
+    "memory_limit": "maximum memory of a trainer in MB",
+    "hours": "when to train, such as 22:00-07:30",
+    "on_battery": "whether to train on battery power: yes or no",
+    "busy_limit": "fraction of the processor that other programs may use before a trainer pauses",
+    "priority": "a trainer's CPU and disk priority: low or normal",
     "ipfs_api": "multiaddr of a Kubo daemon's RPC API to bridge to",
     "max_fee": 'maximum fee per gas, such as "30 gwei"',
     "web": "HOST:PORT of the dashboard",
@@ -140,8 +147,11 @@ def default_home() -> Path:
 
 def config_file(home: Path | str | None = None) -> Path:
     """Return the path of config.toml: in `home` or HYDRA_HOME, or else in the platform's configuration directory."""
-    folder = home or os.environ.get("HYDRA_HOME") or platformdirs.user_config_path("hydra", appauthor=False)
-    return Path(folder).expanduser() / "config.toml"
+    folder = Path(home or default_home()).expanduser()
+    # A child process is told its home even if that is the default one, and must find the same file as its parent.
+    if folder == platformdirs.user_data_path("hydra", appauthor=False):
+        folder = platformdirs.user_config_path("hydra", appauthor=False)
+    return folder / "config.toml"
 
 
 def current(home: Path | str | None = None) -> dict[str, str]:

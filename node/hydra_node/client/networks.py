@@ -97,7 +97,7 @@ def join(session: Session, link: str, rpc: str, *, replace: bool) -> NetworkJoin
     session.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
     address = address or store.new(wallet, session.password(is_new=True)).address
     deployment.save(file)
-    settings.update(wanted, _settings_home(session))
+    settings.update(wanted, session.config.home)
     session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
     joined = _draw_funds(ChainClient(chain, deployment), wallet, address)
     session.report(joined)
@@ -129,15 +129,9 @@ def _draw_funds(client: ChainClient, wallet: str, address: str) -> NetworkJoined
     return NetworkJoined(text, chain_id, wallet, address, tokens, gas)
 
 
-def _settings_home(session: Session) -> Path | None:
-    """Return the directory of the client's configuration file, or None if that is where commands look for it."""
-    is_default = session.config.home == settings.default_home().expanduser().absolute()
-    return None if is_default else session.config.home
-
-
 def _check_settings(session: Session, wanted: Mapping[str, str | None], *, replace: bool) -> None:
     """Raise HydraError if the settings would have no effect, or displace others without `replace`."""
-    home = _settings_home(session)
+    home = session.config.home
     saved = settings.saved(home)
     for name, value in wanted.items():
         variable = settings.variable_of(name)

@@ -11,12 +11,18 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.client.account import Amount, confirm_stake, positive_amount
+from hydra_node.client.config import Config
 from hydra_node.client.listing import require_job
 from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
+from hydra_node.client.registry import Registration
 from hydra_node.client.session import Session
+from hydra_node.client.volunteer.activity import Activity
+from hydra_node.client.volunteer.governor import Governor
+from hydra_node.client.volunteer.limits import Limits, LimitSource
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
+from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.roles.trainer.agent import train
@@ -25,7 +31,19 @@ from hydra_node.roles.trainer.options import TrainerOptions
 PROGRESS_SECONDS = 5.0
 
 
-def start(session: Session, options: TrainerOptions, stake: Amount, min_pay: Amount) -> Operation[None]:
+def limit_source(config: Config, **arguments: object) -> LimitSource:
+    """Return a source of limits in which `arguments` override the settings. Raises InvalidConfigError."""
+    # An upload limit that the configuration has merely loaded from the settings must go on following them.
+    if config.upload_limit != LimitSource(config.home).read().upload_limit:
+        arguments["upload_limit"] = config.upload_limit
+    source = LimitSource(config.home, arguments)
+    source.read()  # fail before anything is staked
+    return source
+
+
+def start(
+    session: Session, options: TrainerOptions, limits: LimitSource, stake: Amount, min_pay: Amount
+) -> Operation[None]:
     """Complete the options with their amounts, and start the trainer. See `Client.train`."""
     _require_one_process()
     if options.follow and options.job_id:
@@ -37,15 +55,48 @@ def start(session: Session, options: TrainerOptions, stake: Amount, min_pay: Amo
     least_pay = positive_amount(min_pay, client.currency) if min_pay != "" else None
     wei = confirm_stake(session, client, Role.TRAINER, stake)
     _warn_if_unfunded(session, client, wei)
-    complete = replace(options, stake=wei, min_pay=least_pay)
+    return launch(session, client, replace(options, stake=wei, min_pay=least_pay), limits)
+
+
+def launch(session: Session, client: ChainClient, options: TrainerOptions, limits: LimitSource) -> Operation[None]:
+    """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
 
     async def work(report: Listener) -> None:
         async with Node(session).exclusive(client, keys=True) as (host, me):
             report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
-            lines = ProgressLines(report, client.currency)
-            await train(host, client, complete, lines.report, lambda jobs: me.update(attending=tuple(jobs)))
+            await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
 
     return session.start(work, daemon=client)
+
+
+async def train_within(
+    limits: LimitSource,
+    host: Host,
+    client: ChainClient,
+    options: TrainerOptions,
+    *,
+    wallet: str,
+    me: Registration,
+    report: Listener,
+) -> None:
+    """Train under the owner's changing limits, and publish the activity under the name of the `wallet`."""
+    governor = Governor(limits, Activity(wallet=wallet, pid=os.getpid(), folder=str(host.directory)))
+    governed = replace(options, availability=governor)
+    lines = ProgressLines(report, client.currency)
+
+    def apply(now: Limits) -> None:
+        memory_bytes = int(now.memory_limit * 1e6)
+        governed.worker = replace(
+            options.worker, threads=now.threads, cpu_limit=now.cpu_limit, memory_limit=memory_bytes
+        )
+        host.exchange.uploads.set_rate(now.upload_limit and now.upload_limit * 1e6)
+
+    def observe(event: Event) -> None:
+        governor.observe(event)
+        lines.report(event)
+
+    async with governor.governing(apply):
+        await train(host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
 
 
 @dataclass

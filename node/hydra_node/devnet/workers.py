@@ -45,7 +45,8 @@ class _Worker:
         """Start the process and record it."""
         command = python_command("-m", *self.arguments, "--stake", str(TOKENS), "--yes", "--json")
         password = {"HYDRA_PASSWORD_FILE": str(self.home / "password")}
-        environment = services.environment_for(self.home) | network | password
+        priority = {"HYDRA_PRIORITY": "normal"}  # the user is waiting for these trainers
+        environment = services.environment_for(self.home) | network | password | priority
         child = supervisor.start(f"the devnet's {self.home.name}", command, self.home / "log", environment=environment)
         supervisor.Record(child.identity, network).save(self.home / _RECORD)
         return child

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -12,6 +13,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.cli.console.output import Output
 from hydra_node.client import config as settings
 from hydra_node.client.config import InvalidConfigError
+from hydra_node.client.volunteer import limits
 from hydra_node.ipfs.kubo.client import check_api_address
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import parse_listen
@@ -29,11 +31,11 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "deployment": lambda path: Deployment.load(Path(path)),
     "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
     "listen": parse_listen,
-    "upload_limit": settings.parse_rate,
     "ipfs_api": check_api_address,
     "max_fee": parse_gas_price,
     "web": parse_listen,
     "log": settings.check_log_level,
+    **{name: partial(limits.parse, name) for name in limits.NAMES},
 }
 
 

@@ -113,12 +113,14 @@ def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None
 
 
 def limit(
-    gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for unlimited.")] = None,
+    gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for none.")] = None,
     *,
     node: StoreOptions,
     output: Output,
 ) -> None:
     """Show or set the disk quota of the block store and of training. Existing blocks are kept.
+
+    Without a quota, a trainer declines jobs that would take over half of the free space.
 
     Example: hydra-node data limit 50
     """

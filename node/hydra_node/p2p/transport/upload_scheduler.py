@@ -18,7 +18,7 @@ class FairQueue:
     """Sans-IO round-robin queue over peers. `rate` is in bytes per second (None: unlimited), `now` in seconds."""
 
     def __init__(self, rate: float | None) -> None:
-        self._rate = rate
+        self.rate = rate
         self._free_at = float("-inf")
         self._bulk_deficit = 0
         self._waiting: OrderedDict[PeerId, dict[object, int]] = OrderedDict()  # sizes by ticket, oldest first
@@ -30,7 +30,7 @@ class FairQueue:
         """Queue a request for `size` bytes. Raises PeerBusyError if the peer's backlog exceeds MAX_QUEUE_DELAY."""
         waiting = self._waiting.setdefault(peer, {})
         bytes_ahead = sum(waiting.values()) * len(self._waiting)  # every other peer gets as many turns
-        if self._rate is not None and peer != BULK and bytes_ahead / self._rate > MAX_QUEUE_DELAY:
+        if self.rate is not None and peer != BULK and bytes_ahead / self.rate > MAX_QUEUE_DELAY:
             raise PeerBusyError("too many queued block requests", remedy="retry later")
         waiting[ticket] = size
 
@@ -59,8 +59,8 @@ class FairQueue:
             self._bulk_deficit += -size if peer == BULK else size
         if waiting:
             self._waiting[peer] = waiting
-        if self._rate is not None:
-            self._free_at = max(self._free_at, now - BURST_SECONDS) + size / self._rate
+        if self.rate is not None:
+            self._free_at = max(self._free_at, now - BURST_SECONDS) + size / self.rate
         return ticket
 
 
@@ -72,6 +72,11 @@ class UploadScheduler:
         self.limited = rate is not None
         self._queue = FairQueue(rate)
         self._timer: asyncio.TimerHandle | None = None
+
+    def set_rate(self, rate: float | None) -> None:
+        """Change the limit, in bytes per second, from the next grant on."""
+        self.limited = rate is not None
+        self._queue.rate = rate
 
     async def acquire(self, peer: PeerId, size: int) -> None:
         """Wait until `size` bytes may be sent to `peer`. Raises PeerBusyError."""

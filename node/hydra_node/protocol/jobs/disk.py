@@ -54,6 +54,13 @@ def usage(store: BlockStore) -> int:
     return size
 
 
+def trainer_quota(store: BlockStore) -> int:
+    """Return the node's quota in bytes or, without one, half of the space that other files leave. Blocking."""
+    if store.quota is not None:
+        return store.quota
+    return (shutil.disk_usage(store.directory).free + usage(store)) // 2
+
+
 def unpin_inputs(store: BlockStore, unused: Callable[[int], bool]) -> None:
     """Leave the weights and data of `unused` jobs to garbage collection. Blocking."""
     for pin in store.pins():
@@ -99,9 +106,7 @@ def _check_room(store: BlockStore, needed: int) -> None:
             expected=f"{needed / 1e9:,.1f} GB for the job's model, data and checkpoints",
             remedy="free up space, choose another --data-dir, or choose a smaller job",
         )
-    quota = store.quota
-    if quota is None:
-        return
+    quota = trainer_quota(store)
     used = usage(store)
     if used + needed > quota:
         raise HydraError(

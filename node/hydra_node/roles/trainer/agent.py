@@ -264,7 +264,7 @@ class Trainer:
         if reason and session.wants_work:
             self._report(Notice(f"paused: {reason}", Topic.PAUSED))
             await self._monitor.until(lambda: session.may_train or not session.wants_work)
-            self._report(Notice("resumed", Topic.RESUMED))
+            self._report(Notice("resumed; returning to the job", Topic.RESUMED))
         return session.wants_work
 
     @contextlib.asynccontextmanager

@@ -1,68 +1,25 @@
 """What the owner of a machine tells its trainer."""
 
-import datetime
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Protocol, Self
-
-import psutil
+from typing import Protocol
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.job import TrainingJob
 
-# Time-of-day and battery restrictions on when a machine trains.
 
-
-@dataclass(frozen=True, slots=True)
-class TimeRange:
-    """A daily interval [start, stop) in local time, which may span midnight."""
-
-    start: datetime.time
-    stop: datetime.time
-
-    @classmethod
-    def parse(cls, text: str) -> Self:
-        """Parse HH:MM-HH:MM, such as 22:00-07:30, or raise HydraError."""
-        try:
-            start, stop = (datetime.datetime.strptime(part.strip(), "%H:%M").time() for part in text.split("-"))
-        except ValueError:
-            raise HydraError(f"invalid hours {text!r}", expected="HH:MM-HH:MM such as 22:00-07:30") from None
-        return cls(start, stop)
-
-    def __contains__(self, now: datetime.time) -> bool:
-        if self.start <= self.stop:
-            return self.start <= now < self.stop
-        return now >= self.start or now < self.stop
-
-
-@dataclass(frozen=True, slots=True)
 class Availability:
-    """When a machine may train. The default is at any time, but never on battery power."""
-
-    hours: TimeRange | None = None
-    on_battery: bool = False
-
-    def pause_reason(self, now: datetime.time, *, plugged: bool) -> str:
-        """Return why training must pause, or an empty string if it may run."""
-        if self.hours is not None and now not in self.hours:
-            return f"the local time is not between {self.hours.start:%H:%M} and {self.hours.stop:%H:%M}"
-        return "" if plugged or self.on_battery else "running on battery power"
+    """When a machine may train. This base class allows it at any time."""
 
     def current_pause_reason(self) -> str:
-        # psutil lacks this function on some platforms, and returns None on machines without a battery.
-        battery = psutil.sensors_battery() if hasattr(psutil, "sensors_battery") else None
-        plugged = battery is None or battery.power_plugged is not False
-        return self.pause_reason(datetime.datetime.now().time(), plugged=plugged)
-
-
-# What the owner of a machine tells its trainer.
+        """Return why training must pause now, or an empty string. It is called often, and must not block."""
+        return ""
 
 
 class RemoteWorkers(Protocol):
@@ -78,7 +35,7 @@ class RemoteWorkers(Protocol):
         """Offer them the job while the context is active."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class TrainerOptions:
     """Which jobs a trainer takes, and what it may use for them.
 
@@ -87,7 +44,7 @@ class TrainerOptions:
         job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
         stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
         min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei. Default: 0.1 tokens.
-        worker: Device, threads, CPU limit and memory limit.
+        worker: Device, threads, CPU limit and memory limit. If it is replaced, a running trainer reloads its model.
         availability: When this machine may train.
         follow: Take job after job, leave those that stall, and treat `stake` as the total for all of them.
         remote: The devices to share the work with.

@@ -112,6 +112,7 @@ class TrainingSession:
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._low_share = LowShareMonitor(host.peer_id)
         self._loaded: TrainingWorkload | None = None
+        self._loaded_under = options.worker
         self._part = _Participation(Head())
         self._journal_failed = False
         self._pause_seconds = PAUSE_SECONDS
@@ -123,8 +124,9 @@ class TrainingSession:
 
     @property
     def may_train(self) -> bool:
-        """Whether the machine's owner also allows that now."""
-        return self.wants_work and not self._options.availability.current_pause_reason()
+        """Whether the machine's owner also allows that now, with the limits under which the model was loaded."""
+        is_outdated = self._loaded is not None and self._loaded_under != self._options.worker
+        return self.wants_work and not is_outdated and not self._options.availability.current_pause_reason()
 
     def serving(self) -> AbstractContextManager[None]:
         """Serve the journal to the committee and the other trainers while the context is active."""
@@ -138,6 +140,7 @@ class TrainingSession:
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
         """Build the model, and offer to take part in attempts while the context is active."""
         job = self._job
+        self._loaded_under = self._options.worker
         with metrics.Metrics(self._folder) as log:
             observer = partial(self._observe, log)
             self._loaded = await asyncio.to_thread(

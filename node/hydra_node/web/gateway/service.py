@@ -14,12 +14,11 @@ from hydra_node.client.client import Client
 from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
 from hydra_node.client.registry import Registration
-from hydra_node.client.training import ProgressLines
+from hydra_node.client.training import limit_source, train_within
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import GatewayStarted, Listener
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
-from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.web.gateway.budget import Cost
 from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
@@ -84,6 +83,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     tls = load_certificate(options.certificate, options.key)
     session = client.session
     node = Node(session)
+    limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
     currency = chain.currency
     tokens = currency.parse(str(options.relay_budget))
@@ -96,8 +96,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     async def work(host: Host, compute: ComputeService, me: Registration, report: Listener) -> None:
         trainer = TrainerOptions(node.folder / "training", options.job, stake, follow=not options.job, remote=compute)
         if stake or options.job:
-            lines = ProgressLines(report, currency)
-            await train(host, chain, trainer, lines.report, lambda jobs: me.update(attending=tuple(jobs)))
+            await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
         await asyncio.Event().wait()
 
     async def serve(report: Listener) -> None:

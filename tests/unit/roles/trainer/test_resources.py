@@ -1,6 +1,5 @@
-"""Trainer resources and outputs: memory, availability, metrics and progress display."""
+"""Trainer resources and outputs: memory, metrics and progress display."""
 
-import datetime
 import json
 from pathlib import Path
 from typing import Any, cast
@@ -11,38 +10,10 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.metrics import Metrics
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
-from hydra_node.errors import HydraError
-from hydra_node.roles.trainer.options import Availability, TimeRange
 from tests.support.training.digits import digits_samples
 from tests.support.training.programs import digits_program
 
 DATA = digits_samples(0, 200)
-
-
-@pytest.mark.parametrize(
-    ("hours", "now", "plugged", "on_battery", "refused"),
-    [
-        ("", "12:00", True, False, False),
-        ("", "12:00", False, False, True),
-        ("", "12:00", False, True, False),
-        ("22:00-07:30", "23:10", True, False, False),
-        ("22:00-07:30", "07:29", True, False, False),
-        ("22:00-07:30", "07:30", True, False, True),
-        ("09:00-17:00", "08:59", True, False, True),
-        ("09:00-17:00", "09:00", True, False, False),
-    ],
-)
-def test_availability_follows_hours_and_battery(
-    hours: str, now: str, plugged: bool, on_battery: bool, refused: bool
-) -> None:
-    availability = Availability(TimeRange.parse(hours) if hours else None, on_battery)
-    assert bool(availability.pause_reason(datetime.time.fromisoformat(now), plugged=plugged)) is refused
-
-
-@pytest.mark.parametrize("text", ["7-9", "22:00", "25:00-07:00", "a-b", "1:00-2:00-3:00"])
-def test_invalid_time_range_is_rejected(text: str) -> None:
-    with pytest.raises(HydraError, match="HH:MM-HH:MM"):
-        TimeRange.parse(text)
 
 
 def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,120 @@
+"""Keep a running trainer within its owner's limits, and tell the owner what it is doing."""
+
+import asyncio
+import contextlib
+import datetime
+import logging
+import threading
+from collections.abc import AsyncIterator, Callable
+from typing import NoReturn
+
+from msgspec.structs import replace
+
+from hydra_node.client.config import InvalidConfigError
+from hydra_node.client.volunteer import pause
+from hydra_node.client.volunteer.activity import Activity, State, publish
+from hydra_node.client.volunteer.limits import Limits, LimitSource
+from hydra_node.client.volunteer.owner_load import Demand, LoadMeter
+from hydra_node.events import Event
+from hydra_node.p2p.tasks import in_background
+from hydra_node.roles.trainer.options import Availability
+from hydra_node.system import power
+
+CHECK_SECONDS = 2.0
+
+_log = logging.getLogger(__name__)
+
+
+def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> str:
+    """Return why the hours or the power supply forbid training, or an empty string."""
+    if limits.hours is not None and now not in limits.hours:
+        return f"it is outside the hours {limits.hours}"
+    if is_on_battery and not limits.on_battery:
+        return "the computer is on battery power"
+    return ""
+
+
+class Governor(Availability):
+    """Follows the settings, the pause and the state of the computer for one trainer.
+
+    Args:
+        source: Of the limits, which are read again at every check.
+        activity: The trainer's first report.
+    """
+
+    def __init__(self, source: LimitSource, activity: Activity) -> None:
+        self._source = source
+        self._limits = source.defaults
+        self._pause_reason = ""
+        self._settings_error = ""
+        self._meter = LoadMeter()
+        self._demand = Demand()
+        self._activity = activity
+        self._published = activity
+        self._publishing = threading.Lock()
+        self._observing = threading.Lock()
+
+    def current_pause_reason(self) -> str:
+        return self._pause_reason
+
+    def observe(self, event: Event) -> None:
+        """Take note of one of the trainer's events, in any thread."""
+        with self._observing:
+            self._activity = self._activity.after(event)
+
+    @contextlib.asynccontextmanager
+    async def governing(self, apply: Callable[[Limits], None]) -> AsyncIterator[None]:
+        """Check before the context begins and regularly during it, and pass the limits to `apply` each time.
+
+        Raises:
+            InvalidConfigError: A limit is invalid at the start. Later, the last valid limits stay in force.
+        """
+
+        async def keep_checking() -> NoReturn:
+            while True:
+                await asyncio.sleep(CHECK_SECONDS)
+                apply(await asyncio.to_thread(self._check))
+
+        self._limits = self._source.read()
+        ending = "the trainer is not running"
+        try:
+            apply(await asyncio.to_thread(self._check))
+            async with in_background(keep_checking()):
+                yield
+        except Exception as error:
+            ending = str(error)
+            raise
+        finally:
+            self._publish(replace(self._activity, state=State.STOPPED, detail=ending))
+
+    def _check(self) -> Limits:
+        try:
+            self._limits = self._source.read()
+        except (InvalidConfigError, OSError) as error:  # a typing error must neither end a job nor lift a limit
+            if str(error) != self._settings_error:
+                _log.warning("keeping the earlier limits: %s", error)
+            self._settings_error = str(error)
+
+        asked = pause.current(self._source.home)
+        restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
+        self._pause_reason = str(asked or restricted or self._owner_demand())
+
+        report = replace(self._activity, limits=self._limits)
+        if self._pause_reason and report.state is State.TRAINING:
+            report = replace(report, detail=f"finishing a step before it pauses, because {self._pause_reason}")
+        elif self._pause_reason:
+            report = replace(report, state=State.PAUSED, detail=self._pause_reason)
+        self._publish(report)
+        return self._limits
+
+    def _owner_demand(self) -> str:
+        if self._limits.busy_limit == 1:
+            return ""
+        return self._demand.observe(self._meter.measure(), self._limits.busy_limit)
+
+    def _publish(self, report: Activity) -> None:
+        with self._publishing:
+            # The thread of a canceled check may get here after the last report.
+            if report != self._published and self._published.state is not State.STOPPED:
+                publish(self._source.home, report)
+                self._published = report

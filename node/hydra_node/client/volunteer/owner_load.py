@@ -1,0 +1,122 @@
+"""Notice when a computer's owner needs it.
+
+A trainer's low priority already lets short bursts of other work go first. Under a lasting load it should leave, since
+its swarm would wait for it in every step. But returning means loading the model and catching up on the missed steps,
+which nobody pays for and which takes the peers' uplinks. So a trainer is slow to leave, and slower to return.
+"""
+
+import contextlib
+import math
+import os
+import re
+import time
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import psutil
+
+from hydra_node.system import priority
+
+BUSY_SECONDS = 15.0  # of load, after which a trainer leaves
+QUIET_SECONDS = 60.0  # without load, after which it returns
+LOW_MEMORY_SHARE = 0.05
+LOW_MEMORY_PAUSE_SECONDS = 600.0  # long, because the pause itself frees memory, which returning takes again
+_HYDRA_PROGRAM = re.compile(r"(^|[/\\])hydra-(node|validator)(\.exe)?$|^hydra_(node|validator)[\w.]*$")
+
+
+class Load(NamedTuple):
+    """The fraction of the `processor` that the owner has used for some `seconds`, and that of the memory left free."""
+
+    seconds: float
+    processor: float
+    free_memory: float
+
+
+@dataclass
+class Demand:
+    """Decides from a series of loads whether the owner needs the computer. It reads no clock."""
+
+    _is_busy: bool = False
+    _contrary_seconds: float = 0.0  # by which the evidence against `_is_busy` outweighs that for it
+    _since_low_memory: float = math.inf
+
+    def observe(self, load: Load, busy_limit: float) -> str:
+        """Take in the latest load, and return why the trainer should pause, or an empty string."""
+        # Counting down, instead of starting over, keeps a lull in a game or a blip at night from deciding anything.
+        if (load.processor > busy_limit) == self._is_busy:
+            self._contrary_seconds = max(0.0, self._contrary_seconds - load.seconds)
+        else:
+            self._contrary_seconds += load.seconds
+        patience = QUIET_SECONDS if self._is_busy else BUSY_SECONDS
+        if self._contrary_seconds >= patience:
+            self._is_busy = not self._is_busy
+            self._contrary_seconds = 0.0
+
+        self._since_low_memory += load.seconds
+        if load.free_memory < LOW_MEMORY_SHARE:
+            self._since_low_memory = 0.0
+
+        if self._since_low_memory < LOW_MEMORY_PAUSE_SECONDS:
+            return "the computer is short of memory"
+        if self._is_busy:
+            return f"other programs are using over {busy_limit:.0%} of the processor"
+        return ""
+
+
+class _Reading(NamedTuple):
+    """The CPU seconds that were used up to the monotonic time `at`: in all, while niced, and by background process."""
+
+    at: float
+    total: float
+    niced: float
+    background: dict[psutil.Process, float]
+
+
+@dataclass
+class LoadMeter:
+    """Measures the use of the processor by everything but Hydra and other programs of low priority.
+
+    It subtracts those from the total. Adding up the others would miss short-lived processes, such as a compiler's.
+    """
+
+    _previous: _Reading | None = None
+    _is_hydra: dict[psutil.Process, bool] = field(default_factory=dict)
+
+    def measure(self) -> Load:
+        """Return the load since the last call. The first call covers no time."""
+        memory = psutil.virtual_memory()
+        free_memory = memory.available / memory.total
+        now = self._read()
+        before = self._previous or now
+        self._previous = now
+        seconds = now.at - before.at
+        if not seconds:
+            return Load(0.0, 0.0, free_memory)
+
+        background = sum(used - before.background.get(process, 0.0) for process, used in now.background.items())
+        # Where the system counts niced time, that also covers the processes that have ended since.
+        background = max(background, now.niced - before.niced)
+        foreground = max(0.0, now.total - before.total - background)
+        return Load(seconds, foreground / seconds / (psutil.cpu_count() or 1), free_memory)
+
+    def _read(self) -> _Reading:
+        background = {}
+        known, self._is_hydra = self._is_hydra, {}
+        for process in psutil.process_iter():
+            if process.pid == 0:  # Windows books idle time to it
+                continue
+            with contextlib.suppress(psutil.Error, OSError):  # it has ended, or is not ours to inspect
+                self._is_hydra[process] = known[process] if process in known else _runs_hydra(process)
+                if self._is_hydra[process] or priority.is_low(process):
+                    used = process.cpu_times()
+                    background[process] = used.user + used.system
+        times = psutil.cpu_times()
+        niced = getattr(times, "nice", 0.0)
+        return _Reading(time.monotonic(), times.user + times.system + niced, niced, background)
+
+
+def _runs_hydra(process: psutil.Process) -> bool:
+    try:
+        return process.pid == os.getpid() or any(_HYDRA_PROGRAM.search(word) for word in process.cmdline())
+    except psutil.AccessDenied:
+        return False
