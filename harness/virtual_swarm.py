@@ -23,18 +23,17 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
 from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
-from hydra_node.compute.spec import HOME_LINK_SPEED
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
@@ -69,6 +68,16 @@ class Job:
     def state(self) -> int:
         """The bytes of a snapshot: the parameters and up to two optimizer moments."""
         return 3 * DTYPE.itemsize * self.parameters
+
+
+@dataclass(kw_only=True)
+class ScaledContext(Context):
+    """Tells a member the size of the vectors that its short ones stand in for."""
+
+    job: Job
+
+    def result_bytes(self, log: Log) -> int:
+        return self.job.size
 
 
 @dataclass(slots=True)
@@ -184,9 +193,11 @@ class Swarm:
         name, job = name_of(len(self.machines)), self._job
         # As in `hydra_node.roles.trainer.session`, for a job that requires all machines.
         grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
+        is_founder = len(self.machines) < self._members
+        min_members = self._members if is_founder else self._members + 1  # or it could found a swarm by itself
         # Without history a newcomer needs a snapshot, as it would late in a job.
-        options = Options(min_members=self._members, history_bytes=0, grace=grace)
-        member = Member(Context(name, INCARNATION, SWARM, FakeKeys(name), options))
+        options = Options(min_members=min_members, history_bytes=0, grace=grace)
+        member = Member(ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job))
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(
             0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present[:MAX_PUBLISHERS])))
@@ -256,6 +267,9 @@ class Swarm:
             if transfer.rest == transfer.size and isinstance(message, msg.Part) and _outdated(message, source.member):
                 source.left.pop(_key(message, target.name), None)
                 continue
+            if transfer.rest == transfer.size and isinstance(message, msg.Committed):
+                begun = ev.ReceivingEntries(source.name, transfer.size)
+                self.at(source.device.delay(target.device), partial(self._feed, target, begun))
             piece = min(PIECE, transfer.rest)
             transfer.rest -= piece
             source.sending = True

@@ -132,8 +132,8 @@ class Member:
         match event:
             case ev.PeerDown(peer):
                 self._peer_down(peer)
-            case ev.ReceivingEntries(peer):
-                self.catch_up.learner.on_receiving(peer)
+            case ev.ReceivingEntries(peer, size):
+                self.catch_up.learner.on_receiving(peer, size, now)
             case ev.Malformed(peer) if peer not in self.ignored:
                 self._ignore_peer(peer)
             case ev.Discovered(peers):

@@ -7,6 +7,8 @@ CodecName = Literal["fp32", "int8", "int4"]
 
 MAX_FIRST_VIEW = 64
 """Members that form a swarm; the others join it. A DHT key holds no more, and bootstrap traffic is quadratic."""
+HOME_LINK_SPEED = 625_000
+"""Bytes per second of a slow uplink at home."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, ValidationError
 
-from hydra_node.allreduce.options import CodecName
+from hydra_node.allreduce.options import HOME_LINK_SPEED, CodecName
 from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
 from hydra_node.errors import HydraError
 from hydra_node.system.schema import Document, Printable
@@ -14,7 +14,6 @@ MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
-HOME_LINK_SPEED = 625_000  # bytes per second
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
 

@@ -80,7 +80,7 @@ class SlowCatchUp(SlowGradients):
             deliver()
         elif source not in self.in_transit:
             self.in_transit |= {source}
-            self._notify(target, ev.ReceivingEntries(source))
+            self._notify(target, ev.ReceivingEntries(source, sum(map(len, message.payload))))
             self._at(8.0, lambda: setattr(self, "in_transit", self.in_transit - {source}))
             self._at(8.0, deliver)
 

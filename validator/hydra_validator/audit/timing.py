@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from functools import cached_property
 
+from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
+from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.protocol.jobs import estimate, pace
 from hydra_node.protocol.jobs.registration import closing_seconds
 

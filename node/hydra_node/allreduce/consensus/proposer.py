@@ -39,6 +39,7 @@ from hydra_node.allreduce.core.messages import (
     shorten_ids,
 )
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord, count_samples
+from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import NORM_SLACK
@@ -360,8 +361,21 @@ class Proposer:
             if change is not None:
                 self._propose(proposal, change)
             # Members accept plans only from the first of the view, so a successor must commit its own view first.
-            elif self.rank == 0 and self.context.may_start(self.slot.log.step):
+            elif self.rank == 0 and not self._pauses_for_learners(now) and self.context.may_start(self.slot.log.step):
                 self._plan(proposal)
+
+    def _pauses_for_learners(self, now: float) -> bool:
+        """Return whether to leave the uplinks to peers that are catching up. A step that has begun is finished."""
+        context = self.context
+        log = self.slot.log
+        after_last_step = log.commit_point(log.step)
+        if after_last_step is None or self._plan_requested or context.ranges_of(log.step) is not None:
+            return False
+        vector_seconds = context.result_bytes(log) / HOME_LINK_SPEED
+        # The measured pace can only shorten a pause, because peers can inflate it by delaying their acknowledgements.
+        if context.pace:
+            vector_seconds = min(vector_seconds, context.options.straggler_factor * context.pace)
+        return context.flow_control.should_pause(after_last_step.height, vector_seconds, now)
 
     def _voted_value(self, proposal: Proposal) -> StepRecord | ViewRecord | None:
         """Return the value that must be re-proposed because an earlier attempt may have committed it.

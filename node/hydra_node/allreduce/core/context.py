@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from hydra_node.allreduce.core.contribution_buffer import ContributionBuffer
 from hydra_node.allreduce.core.events import Action, Send
+from hydra_node.allreduce.core.flow_control import FlowControl
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
@@ -13,7 +14,7 @@ from hydra_node.allreduce.core.record import Commitment, Ranges
 from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
-from hydra_node.allreduce.tensor.codec import Piece
+from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.errors import HydraError
@@ -61,6 +62,7 @@ class Context:
     leaving: set[str] = field(default_factory=set)
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
     speeds: LinkSpeeds = field(default_factory=LinkSpeeds)
+    flow_control: FlowControl = field(default_factory=FlowControl)
 
     # the current step, whose work outlives attempts and views
     assignment: tuple[int, Mapping[str, Ranges]] | None = None  # the step and its plan
@@ -95,6 +97,10 @@ class Context:
     def pace(self) -> float:
         """The measured seconds that this member needs to send one vector; 0 if unknown."""
         return self.speeds.reported(self.me)
+
+    def result_bytes(self, log: Log) -> int:
+        """Return the size of one step's result on the wire; 0 before the first step."""
+        return VectorFormat(log.size, CODECS[self.options.codec]).width
 
     def finished(self, log: Log) -> bool:
         """Return whether the final step is committed."""

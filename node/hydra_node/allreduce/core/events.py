@@ -32,9 +32,10 @@ class Malformed:
 
 @dataclass(frozen=True, slots=True)
 class ReceivingEntries:
-    """A large `Committed` message from `peer` has started to arrive."""
+    """A large `Committed` message of `size` bytes has started to arrive from `peer`."""
 
     peer: str
+    size: int
 
 
 @dataclass(frozen=True, slots=True)

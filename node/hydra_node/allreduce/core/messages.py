@@ -105,6 +105,7 @@ class Status(_Message, frozen=True, kw_only=True, omit_defaults=True):
     ask: bool = False  # requests the entries from `height`
     follow: bool = False  # subscribes to new entries
     ready: bool = False  # requests admission to the view
+    pause: bool = False  # asks the leader not to begin a step until the sender has caught up
     ping: bool = False  # requests a status from a peer that would otherwise send none
     down: Names = ()  # the members that a leader considers down
     pace: Seconds = 0.0  # the measured time to send one vector

@@ -8,6 +8,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.messages import Status
 from hydra_node.allreduce.core.record import STAND_IN_VIEW
+from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.recovery.state_transfer import StateTransfer, shuffle_peers
 
 MIN_TIMEOUT_HEARTBEATS = 4
@@ -19,8 +20,8 @@ class Learner:
     """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
 
     One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. The learner
-    asks the leader for admission once it can fetch the rest within `min_timeout`: if steps take about as long as their
-    results take to download, it catches up only when the swarm waits for it.
+    asks the leader for admission once it can fetch the rest within `min_timeout`. If getting there takes longer than
+    that, it also asks the leader for a pause (`FlowControl`).
     """
 
     def __init__(self, context: Context, transfer: StateTransfer) -> None:
@@ -34,7 +35,8 @@ class Learner:
         self._sent_ready = False
         self._result_seconds = math.inf
         self._epoch = 0
-        self._receiving: set[str] = set()
+        self._receiving: dict[str, int] = {}  # the bytes of the entries in transit, by sender
+        self._behind_since = math.inf
 
     def on_heartbeat(self, log: Log, status: Status, now: float) -> None:
         """Poll the donor, which renews the subscription, and switch donors after a timeout."""
@@ -44,8 +46,7 @@ class Learner:
             self._previous = self._donor = None
             self._timeout = self._min_timeout
         receiving = self._donor in self._receiving
-        # The donor's uplink is shared with its transfers to every other member.
-        timeout = self._timeout + (self._context.options.grace * len(log.view.members) if receiving else 0.0)
+        timeout = self._timeout + self._transit_seconds(log)
         overdue = self._requested_at is not None and now - self._requested_at > timeout
         if overdue:
             # The donor may only be slow. With a fixed timeout, a large result would be abandoned with every donor.
@@ -59,6 +60,32 @@ class Learner:
         self._sent_ready = False
         self._request_entries(status, now)
         self.advance(log, status, now)
+        self._request_pause(log, status, now)
+
+    def _transit_seconds(self, log: Log) -> float:
+        """Return how long the entries that the donor has begun to send may take; 0 if there are none."""
+        context = self._context
+        if self._donor is None or self._donor not in self._receiving:
+            return 0.0
+        # The size is the donor's word, so a paid job goes by its grace period instead.
+        seconds_alone = context.options.grace or self._receiving[self._donor] / HOME_LINK_SPEED
+        # The donor's uplink is shared with its transfers to the other members and learners.
+        return seconds_alone * len(context.discovered.union(log.view.members))
+
+    def _request_pause(self, log: Log, status: Status, now: float) -> None:
+        """Ask the leader to wait, once this learner has been downloading results for a while.
+
+        Training goes on during the download of a snapshot, unless results pile up faster than it arrives.
+        """
+        lacks_entries = self._head is not None and self._head > log.height
+        is_replaying = self._transfer.is_idle and (lacks_entries or self._donor in self._receiving)
+        outgrown = self._transfer.outgrown_snapshot(self._head or 0)
+        if not is_replaying and outgrown is None:
+            self._behind_since = math.inf
+            return
+        self._behind_since = min(self._behind_since, now)
+        if now >= self._behind_since + self._context.options.min_timeout:
+            self._context.send(sorted(self._leaders(outgrown or log)), msgspec.structs.replace(status, pause=True))
 
     def advance(self, log: Log, status: Status, now: float) -> None:
         """Request missing entries, and admission to the view once nearly caught up."""
@@ -81,15 +108,18 @@ class Learner:
         is_trusted = context.policy.trusts_state_of_peers() or self._transfer.is_state_confirmed
         return context.synced and (is_trusted or is_awaited)
 
-    def on_receiving(self, peer: str) -> None:
+    def on_receiving(self, peer: str, size: int, now: float) -> None:
         """Record that entries from `peer` are in transit; requesting them elsewhere would only delay them."""
-        self._receiving.add(peer)
+        self._receiving[peer] = size
+        # A push counts as a response. If it were requested as well, the donor would send it twice.
+        if peer == self._donor and self._requested_at is None:
+            self._requested_at = now
 
     def on_received(self, peer: str, now: float) -> None:
         """Record the arrival of a result."""
         if peer == self._donor and self._requested_at is not None:
             self._result_seconds = now - self._requested_at
-        self._receiving.discard(peer)
+        self._receiving.pop(peer, None)
 
     def observe(self, sender: str, head: int, log: Log, grew: bool, now: float) -> None:
         """Record the donor's height `head`, and complete the pending request unless the message is merely a push."""
@@ -113,7 +143,7 @@ class Learner:
             self._head = max(self._head, height)
 
     def on_peer_down(self, peer: str) -> None:
-        self._receiving.discard(peer)
+        self._receiving.pop(peer, None)
         if peer == self._donor:
             self._donor = self._requested_at = None
 

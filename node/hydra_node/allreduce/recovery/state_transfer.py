@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.events import RequestSnapshot
 from hydra_node.allreduce.core.log import CommitPoint, Entry, Log
 from hydra_node.allreduce.core.record import ViewRecord
 from hydra_node.allreduce.errors import CollectiveError
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +34,7 @@ log = logging.getLogger(__name__)
 BATCH_BYTES = 4 * 1024 * 1024  # of results in one response, unless a single one is larger
 MAX_CHUNK = 1024 * 1024  # bytes of a snapshot in one response
 MAX_SNAPSHOTS = 2
+STATE_BYTES_PER_PARAMETER = 12  # the weight and two moments, in float32
 FOLLOWER_HEARTBEATS = 10  # of silence, after which a peer is forgotten
 READER_HEARTBEATS = 120  # likewise, while it downloads a snapshot
 
@@ -84,19 +85,25 @@ class Donor:
             follower.seen_at = now
 
     def send_entries(self, log: Log, peer: str, height: int, is_member: bool) -> None:
-        """Send the entries from `height`, or `Behind` if they were compacted."""
+        """Send the entries from `height`, or `Behind` if the peer should take a snapshot instead."""
         entries = log.since(height, BATCH_BYTES)
         if not entries and not is_member:
             # Two learners must not mistake each other for the swarm.
             return
-        if entries is None:
+        follower = self.followers.get(peer)
+        is_newcomer = follower is not None and height < follower.needed_from
+        if entries is None or (entries and is_newcomer and is_member and self._is_snapshot_smaller(log, entries[0])):
             self._context.send((peer,), msg.Behind(height=log.height))
             return
-        follower = self.followers.get(peer)
         if follower is not None and follower.snapshot is None:
             follower.needed_from = height
             follower.next_height = height + len(entries)
         self._context.send((peer,), msg.Committed(height=log.height, payload=msg.pack_entries(entries)))
+
+    def _is_snapshot_smaller(self, log: Log, first: Entry) -> bool:
+        """Return whether the results from the entry `first` onward take clearly longer to send than the state."""
+        backlog_bytes = (log.step - first.record.step) * self._context.result_bytes(log)
+        return backlog_bytes > BATCH_BYTES + STATE_BYTES_PER_PARAMETER * log.size
 
     def forward(self, log: Log, entry: Entry) -> None:
         """Send a new entry to the followers that have all earlier ones, and unsubscribe those that now take part."""
@@ -196,6 +203,11 @@ class _Downloading:
     requested_bytes: int = 0
     pending: dict[int, msg.ChunkRequest] = field(default_factory=dict)  # by offset
 
+    @property
+    def pending_seconds(self) -> float:
+        """How long the requested chunks take on a slow link. Asking again any sooner would congest it with copies."""
+        return sum(request.stop - request.start for request in self.pending.values()) / HOME_LINK_SPEED
+
     def next_requests(self) -> list[msg.ChunkRequest]:
         """Return the requests that fill the window. Even an empty snapshot has one chunk."""
         size = len(self.state)
@@ -256,6 +268,19 @@ class StateTransfer:
         self._installed_from: str | None = None  # the donor to blame if the workload cannot restore its snapshot
         self._needs_snapshot = False  # the state is known to be wrong, until a replacement is downloaded
         self._lacks_state = False  # the workload has nothing to train on, until an update succeeds
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no snapshot is requested or arriving."""
+        return isinstance(self._phase, _Idle)
+
+    def outgrown_snapshot(self, head: int) -> Log | None:
+        """Return the log of the arriving snapshot, if the results from there to the height `head` are as large."""
+        download = self._phase
+        if not isinstance(download, _Downloading):
+            return None
+        backlog_bytes = (head - download.log.height) * self._context.result_bytes(download.log)
+        return download.log if backlog_bytes >= max(BATCH_BYTES, len(download.state)) else None
 
     def begin_update(self) -> None:
         """Record that the workload was asked to apply a step or restore a snapshot."""
@@ -345,7 +370,7 @@ class StateTransfer:
         is_waiting = self._lacks_state or not isinstance(phase, _Idle)
         if is_waiting and not self._timer.is_running(now):
             self.request(dict.fromkeys((*self._peers, *members)) if self._lacks_state else self._peers, now)
-        elif isinstance(phase, _Downloading) and now >= phase.active_at + patience:
+        elif isinstance(phase, _Downloading) and now >= phase.active_at + max(patience, phase.pending_seconds):
             phase.active_at = now
             self._send(phase.donor, *phase.pending.values())
 
@@ -379,6 +404,7 @@ class StateTransfer:
             self._phase = _Idle()
             return
         self._phase = _Downloading(donor, offered, state, started=now, active_at=now)
+        self._timer.extend(now)
         self._send(donor, *self._phase.next_requests())
 
     def on_chunk(self, sender: str, chunk: msg.Chunk, local_log: Log, now: float) -> tuple[Log, memoryview] | None:

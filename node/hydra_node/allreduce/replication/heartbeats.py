@@ -148,6 +148,7 @@ class Heartbeats:
         view = local_log.view
         self._replica.detector.observe_incarnation(view, sender, status.incarnation)
         self.heights[sender] = status.height
+        self._context.flow_control.observe(sender, height=status.height, asks_to_pause=status.pause, now=now)
         if status.view == view.number and sender in view.members:
             self._context.speeds.report(sender, status.pace)
             if sender == view.leader:

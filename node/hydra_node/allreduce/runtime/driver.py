@@ -430,7 +430,7 @@ class Collective:
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
             if isinstance(message, msg.Committed):
-                self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer))
+                self._loop.call_soon_threadsafe(self._feed, ev.ReceivingEntries(peer, payload.size))
             message = msgspec.structs.replace(message, payload=(payload.read(),))
         self._loop.call_soon_threadsafe(self._feed, ev.Received(peer, message))
 

@@ -34,11 +34,12 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.errors import MalformedMessageError
+from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import InvalidPlanError
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
-from hydra_node.compute.spec import HOME_LINK_SPEED, TrainingSpec, vector_format
+from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.p2p.errors import MalformedFrameError, PeerError

@@ -1,0 +1,72 @@
+"""When a leader pauses training, so that newcomers can catch up.
+
+A learner must download the result of every step that it has missed. If the steps already fill the members' uplinks,
+results are committed faster than they can be sent to it, and it never arrives. So it asks the leader to wait, as a
+lagging node does in a replicated database such as Galera.
+
+The request costs nothing, and nobody can check it. Pauses are therefore paid from a token bucket, which all learners
+share so that further identities gain nothing.
+"""
+
+from typing import NamedTuple
+
+MIN_PAUSE_BUDGET = 40.0  # seconds
+BUDGET_VECTORS = 12  # that can be sent in the longest pause; a committee restarts a swarm after 20 at the earliest
+REFILL_RATE = 0.1  # seconds of pause for each second of training
+REQUEST_SECONDS = 3.0  # after which a request lapses, unless a heartbeat has renewed it
+
+
+class _Request(NamedTuple):
+    height: int
+    renewed_at: float
+
+
+class FlowControl:
+    """The requests for a pause that a member has received, and the time that it has granted."""
+
+    def __init__(self) -> None:
+        self._requests: dict[str, _Request] = {}
+        self._spent = 0.0
+        self._checked_at = 0.0
+        self._is_pausing = False
+        self._is_exhausted = False
+
+    def observe(self, peer: str, *, height: int, asks_to_pause: bool, now: float) -> None:
+        """Note a heartbeat in which `peer` reports the height of its log."""
+        self._drop_lapsed_requests(now)
+        if asks_to_pause:
+            self._requests[peer] = _Request(height, now)
+        elif peer in self._requests:
+            self._requests[peer] = self._requests[peer]._replace(height=height)
+
+    def should_pause(self, height: int, vector_seconds: float, now: float) -> bool:
+        """Return whether the next step should wait. Call it again at least once per heartbeat until it says no.
+
+        Args:
+            height: That of a log which contains every committed step.
+            vector_seconds: The time to send one step's result over a slow link.
+            now: The current time, in seconds.
+        """
+        budget = max(MIN_PAUSE_BUDGET, BUDGET_VECTORS * vector_seconds)
+        elapsed = now - self._checked_at
+        self._checked_at = now
+        if self._is_pausing:
+            self._spent = min(budget, self._spent + elapsed)
+        else:
+            self._spent = max(0.0, self._spent - REFILL_RATE * elapsed)
+
+        # An empty bucket must fill completely. Otherwise one hopeless learner would use up each second as it accrues,
+        # and no pause would ever be long enough for the others.
+        if self._spent >= budget:
+            self._is_exhausted = True
+        elif self._spent == 0:
+            self._is_exhausted = False
+
+        self._drop_lapsed_requests(now)
+        is_wanted = any(request.height < height for request in self._requests.values())
+        self._is_pausing = is_wanted and not self._is_exhausted
+        return self._is_pausing
+
+    def _drop_lapsed_requests(self, now: float) -> None:
+        oldest = now - REQUEST_SECONDS
+        self._requests = {peer: each for peer, each in self._requests.items() if each.renewed_at >= oldest}
