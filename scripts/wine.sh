@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Build build/windows: a Windows Python under Wine, with the base installation and pytest in a virtual environment.
-# Hydra itself is imported from the checkout, so the environment always runs the current source:
+# Build build/windows: a Windows Python under Wine, with two virtual environments. Hydra itself is imported from the
+# checkout, so both always run the current source:
 #
-#     build/windows/python -m hydra_node --version
+#     build/windows/python-base -m hydra_node --version    # the base installation, as a volunteer has it
+#     build/windows/python -m pytest tests/unit/system     # also pytest and the extras, which make the tests' models
 set -euo pipefail
 cd "$(dirname "$0")/.."
 folder=$PWD/build/windows
@@ -35,23 +36,26 @@ set -o pipefail
 export WINEPREFIX="$(dirname "$(realpath "$0")")/prefix" WINEDEBUG=-all LC_ALL=C.UTF-8
 # Microsoft's C runtime, which NumPy needs; no installers, debugger or menu entries.
 export WINEDLLOVERRIDES='ucrtbase,msvcp140,vcruntime140,vcruntime140_1=n,b;mscoree,mshtml,winedbg.exe,winemenubuilder.exe='
+export KMP_AFFINITY=disabled  # torch's OpenMP would ask for the NUMA layout, which Wine 8 cannot tell
 unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
 # Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.
 { : | wine "$@" 2>&1 >&3 3>&- | cat >&2; } 3>&1 | cat
 END
-cat >"$folder/python" <<'END'
-#!/usr/bin/env bash
-exec "$(dirname "$0")/wine" "$(dirname "$0")/venv/Scripts/python.exe" "$@"
-END
-chmod +x "$folder/wine" "$folder/python"
+chmod +x "$folder/wine"
 "$folder/wine" winecfg -v win10
 
 # Users install into a virtual environment, whose python.exe is only a launcher. So the tests do too.
-"$folder/wine" "$cpython/python.exe" -m venv --without-pip build/windows/venv
-packages=$folder/venv/Lib/site-packages
-.venv/bin/uv pip install --quiet --python .venv/bin/python --target "$packages" --constraints requirements.lock \
-    --python-platform windows --python-version $version --editable . --group pyproject.toml:base-tests
-# The editable installation has recorded paths of Linux.
-rm "$packages"/__editable__*
-printf '../../../../../%s\n' node validator >"$packages/hydra.pth"
-"$folder/python" -m hydra_node --version
+environment() {
+    local name=$1 packages=$folder/$1.venv/Lib/site-packages
+    "$folder/wine" "$cpython/python.exe" -m venv --without-pip "build/windows/$name.venv"
+    .venv/bin/uv pip install --quiet --python .venv/bin/python --target "$packages" --constraints requirements.lock \
+        --python-platform windows --python-version $version --editable "${@:2}"
+    # The editable installation has recorded paths of Linux.
+    rm "$packages"/__editable__*
+    printf '../../../../../%s\n' node validator >"$packages/hydra.pth"
+    printf '#!/bin/sh\nexec "$(dirname "$0")/wine" "$0.venv/Scripts/python.exe" "$@"\n' >"$folder/$name"
+    chmod +x "$folder/$name"
+    "$folder/$name" -m hydra_node --version
+}
+environment python-base .
+environment python '.[sponsor,validator,devnet]' --group unit-tests

@@ -1,6 +1,5 @@
 """Terminal output of the demos: their progress, and a summary of the digits demo's report."""
 
-import shlex
 import shutil
 import sys
 import sysconfig
@@ -18,6 +17,7 @@ from rich.text import Text
 from examples.demo.participants import PARTICIPANTS
 from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
 from hydra_node.errors import printable
+from hydra_node.system import terminal
 from hydra_node.system.processes import python_command
 from hydra_node.system.supervisor import Event
 
@@ -93,7 +93,7 @@ class Screen:
 def hydra_node_command() -> str:
     """Return how to run `hydra-node` in another terminal, whose PATH may lack this virtual environment."""
     script = shutil.which("hydra-node", path=sysconfig.get_path("scripts"))
-    return script or shlex.join(python_command("-m", "hydra_node"))
+    return script or terminal.shell_command(python_command("-m", "hydra_node"))
 
 
 def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:

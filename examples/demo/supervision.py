@@ -18,7 +18,8 @@ from typing import TypeVar
 import psutil
 
 from hydra_node.system import supervisor
-from hydra_node.system.supervisor import KILL, Child, Event, ProcessFailedError
+from hydra_node.system.processes import KILL
+from hydra_node.system.supervisor import Child, Event, ProcessFailedError
 
 T = TypeVar("T")
 Listener = Callable[[str, Event], None]

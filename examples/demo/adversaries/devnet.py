@@ -4,6 +4,7 @@ import signal
 
 from hydra_node import Client, Config, HydraError, events
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.system.processes import on_stop_request
 
 
 def open_client(*, as_json: bool) -> Client:
@@ -14,7 +15,7 @@ def open_client(*, as_json: bool) -> Client:
     """
     client = Client(Config.load(), on_event=_print_json if as_json else events.show)
     require_devnet(client)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    on_stop_request(signal.default_int_handler)
     return client
 
 

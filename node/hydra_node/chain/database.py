@@ -13,8 +13,13 @@ _RETRY_SECONDS = 0.01
 def open_database(path: Path | None, schema: str) -> sqlite3.Connection:
     """Open a file, or a database in memory, and run the script that creates its tables."""
     db = sqlite3.connect(path or ":memory:", timeout=_BUSY_SECONDS, isolation_level=None, check_same_thread=False)
-    enable_wal(db)
-    db.executescript(schema)
+    try:
+        db.execute("PRAGMA fullfsync = ON")  # on macOS, a plain fsync leaves the data in the drive's cache
+        enable_wal(db)
+        db.executescript(schema)
+    except sqlite3.Error:
+        db.close()  # or Windows would let nobody delete or move a corrupt file
+        raise
     return db
 
 

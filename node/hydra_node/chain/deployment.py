@@ -10,6 +10,7 @@ from msgspec import Meta, ValidationError, structs
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
+from hydra_node.system import terminal
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.schema import Document
 
@@ -70,7 +71,7 @@ class Deployment(Document, frozen=True, kw_only=True):
                 remedy="get it from the network operator, then run: hydra-node config set deployment FILE",
             ) from None
         try:
-            return cls.from_json(raw)
+            return cls.from_json(raw.decode(terminal.encoding_of(raw), errors="replace").encode())
         except ValidationError as error:
             raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
 

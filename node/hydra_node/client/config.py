@@ -12,7 +12,7 @@ import platformdirs
 import tomlkit
 
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem, terminal
 from hydra_node.system.logs import LEVELS
 
 STANDARD_INPUT = Path("-")
@@ -164,11 +164,11 @@ def saved(home: Path | str | None = None) -> dict[str, str]:
     """Return the settings in the configuration file, or {} if it does not exist. Raises InvalidConfigError."""
     path = config_file(home)
     try:
-        with path.open("rb") as file:
+        with filesystem.open_shared(path) as file:
             content = file.read(MAX_FILE_BYTES + 1)
         if len(content) > MAX_FILE_BYTES:
             raise ValueError(f"it has more than {MAX_FILE_BYTES:,} bytes")
-        found = tomllib.loads(content.decode())
+        found = tomllib.loads(content.decode(terminal.encoding_of(content)))
     except FileNotFoundError:
         return {}
     except ValueError as error:
@@ -190,11 +190,12 @@ def variable_of(name: str) -> str:
 def update(values: Mapping[str, str | None], home: Path | None = None) -> None:
     """Save settings atomically, keeping the file's comments. None removes a setting."""
     path = config_file(home)
-    document = tomlkit.parse(path.read_text(encoding="utf-8")) if path.exists() else tomlkit.document()
+    content = filesystem.read_shared(path) if path.exists() else b""
+    document = tomlkit.parse(content.decode(terminal.encoding_of(content)))
     for name, value in values.items():
         if value is None:
             document.pop(name, None)
         else:
             document[name] = value
-    private_directory(path.parent)
-    write_private(path, tomlkit.dumps(document).encode())
+    filesystem.private_directory(path.parent)
+    filesystem.write_private(path, tomlkit.dumps(document).encode())

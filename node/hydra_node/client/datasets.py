@@ -81,7 +81,7 @@ class Dataset:
             count, card = _with_peers(session, write)
         if card:
             with atomic_create(path / "README.md") as temporary:
-                temporary.write_text(card, encoding="utf-8")
+                temporary.write_text(card, encoding="utf-8", newline="\n")
         session.report(DatasetExported(f"{pluralize(count, 'item')} written to {path}", self.cid, count, str(path)))
         return count
 

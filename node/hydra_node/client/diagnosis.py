@@ -28,7 +28,7 @@ from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import DialBackResult, PeerNode, PeerOptions
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.system import extras
+from hydra_node.system import extras, terminal
 
 MIN_FREE_BYTES = 2 * 10**9
 MAX_CLOCK_SKEW = 120
@@ -138,7 +138,9 @@ def check_keys(folder: Path) -> str:
         raise HydraError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
     exposed = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
     if exposed:
-        raise HydraError(f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {exposed[0]}")
+        raise HydraError(
+            f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {terminal.quote(exposed[0])}"
+        )
     return f"wallets: {', '.join(names)}"
 
 

@@ -13,6 +13,7 @@ from hydra_node.client.registry import Rank, Registration, processes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.system import terminal
 
 if TYPE_CHECKING:
     from hydra_node.p2p.host import Host
@@ -110,5 +111,6 @@ class Candidate:
     def _busy(self) -> DirectoryBusyError:
         return DirectoryBusyError(
             f"another process runs a node in {self._folder}",
-            remedy=f"see: hydra-node node status --data-dir {self._folder}; stop it, or choose another --data-dir",
+            remedy=f"see: hydra-node node status --data-dir {terminal.quote(self._folder)}; "
+            "stop it, or choose another --data-dir",
         )

@@ -23,6 +23,7 @@ from hydra_node.devnet import faucet, network_file, services
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Deployed, NetworkJoined
 from hydra_node.protocol.campaigns.terms import usual_stake
+from hydra_node.system import terminal
 
 DEPLOY_TIMEOUT = 900.0
 """Generous, because a public chain may spread the transactions over several blocks."""
@@ -51,7 +52,7 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
     session.report(Busy("waiting for the chain"))
     deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
-    text += f"to use them, run: hydra-node config set deployment {out}"
+    text += f"to use them, run: hydra-node config set deployment {terminal.quote(out)}"
     deployed = Deployed(text, chain.chain_id, dict(deployment.addresses), str(out))
     session.report(deployed)
     return deployed

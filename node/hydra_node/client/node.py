@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shlex
-import tempfile
 import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
@@ -27,7 +25,7 @@ from hydra_node.client.session import Session
 from hydra_node.events import Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.system.filesystem import private_directory
+from hydra_node.system import filesystem, terminal
 
 if TYPE_CHECKING:
     from hydra_node.client.duties import Duties
@@ -54,7 +52,7 @@ class Node:
     def status_command(self) -> str:
         """The command that shows the node in this data directory."""
         folder = ["--data-dir", str(self.folder)] if self.session.config.data_dir else []
-        return shlex.join(["hydra-node", "node", "status", "--wallet", self.session.wallet_name, *folder])
+        return terminal.shell_command(["hydra-node", "node", "status", "--wallet", self.session.wallet_name, *folder])
 
     def block_store(self) -> BlockStore:
         from hydra_node.ipfs.blockstore.store import BlockStore
@@ -67,9 +65,8 @@ class Node:
     @contextlib.asynccontextmanager
     async def ephemeral(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
         """Run a peer with temporary storage, to fetch documents."""
-        # A file that cannot be deleted must not fail a command such as `claim`, whose transactions are mined by then.
-        with tempfile.TemporaryDirectory(prefix="hydra-", ignore_cleanup_errors=True) as folder:
-            async with self._with(data_dir=Path(folder), listen="").guest(client) as host:
+        with filesystem.scratch_folder("hydra-") as folder:
+            async with self._with(data_dir=folder, listen="").guest(client) as host:
                 yield host
 
     @contextlib.asynccontextmanager
@@ -77,7 +74,7 @@ class Node:
         """Run a temporary peer that fetches into the node's block store, whether or not the node is running."""
         from hydra_node.p2p.node.peer import PeerOptions
 
-        private_directory(self.folder)
+        filesystem.private_directory(self.folder)
         listen = self.session.config.listen
         any_port = listen and f"{listen.rpartition(':')[0]}:0"
         temporary = self._with(data_dir=self.folder, listen=any_port, announce="")

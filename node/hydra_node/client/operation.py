@@ -13,13 +13,13 @@ from typing import Any, Generic, Self, TypeVar
 from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener
 from hydra_node.p2p import tasks
+from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
 T = TypeVar("T")
 Work = Callable[[Listener], Coroutine[Any, Any, T]]
 """Returns a coroutine that reports its events to the given listener."""
 
 KEPT_EVENTS = 10_000  # a trainer may run for months, whether or not anybody watches
-_WAKE_SECONDS = 0.25  # Windows delivers Ctrl-C only between waits
 _AWAIT_SECONDS = 0.05
 _THREAD_GRACE_SECONDS = 1.0
 
@@ -43,6 +43,7 @@ class Operation(Generic[T]):
     @classmethod
     def start(cls, work: Work[T], listener: Listener, on_stop: Callable[[], None] = lambda: None) -> Self:
         """Start `work`. `on_stop` is called when it is canceled and when it has ended, to release blocked threads."""
+        allow_many_open_files()
         self = cls(listener, on_stop)
         self._thread = threading.Thread(target=lambda: tasks.run(self._run(work)), name="hydra", daemon=True)
         self._thread.start()
@@ -155,7 +156,7 @@ class Operation(Generic[T]):
                 left = deadline - time.monotonic()
                 if left <= 0:
                     raise TimeoutError(f"the work has not ended within {timeout:g} s")
-                self._changed.wait(min(left, _WAKE_SECONDS))
+                self._changed.wait(min(left, WAKE_SECONDS))
 
     @contextlib.contextmanager
     def _canceled_by_interrupt(self) -> Iterator[None]:

@@ -18,7 +18,7 @@ import msgspec
 from filelock import FileLock, Timeout
 
 from hydra_node.p2p.errors import DirectoryBusyError
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem, terminal
 
 
 class Rank(IntEnum):
@@ -60,7 +60,7 @@ class Registration:
     def update(self, **fields: object) -> None:
         """Publish new values for fields of the record."""
         self.record = msgspec.structs.replace(self.record, **fields)
-        write_private(self._file, msgspec.json.encode(self.record))
+        filesystem.write_private(self._file, msgspec.json.encode(self.record))
 
     @property
     def must_stop(self) -> bool:
@@ -71,16 +71,19 @@ class Registration:
 @contextlib.contextmanager
 def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str) -> Iterator[Registration]:
     """List this process in the data directory `folder`. Raises HydraError if another one `serves` something else."""
-    file = private_directory(private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
+    file = (
+        filesystem.private_directory(filesystem.private_directory(folder) / "control") / f"{secrets.token_hex(8)}.json"
+    )
     try:
         with FileLock(file.with_suffix(".lock"), thread_local=False):
             me = Registration(file, ProcessRecord(os.getpid(), rank, unlocked, serves))
             # One process runs the node for all. That of another chain would reveal nothing, and a bond would be lost.
             for other in processes(folder).values():
                 if any(other.serves.get(name, value) != value for name, value in serves.items()):
+                    status = terminal.shell_command(["hydra-node", "node", "status", "--data-dir", folder])
                     raise DirectoryBusyError(
                         f"process {other.pid} uses {folder} for another network or wallet",
-                        remedy=f"choose another --data-dir, or see: hydra-node node status --data-dir {folder}",
+                        remedy=f"choose another --data-dir, or see: {status}",
                     )
             yield me
     finally:
@@ -96,7 +99,7 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
                 pass
         except Timeout:
             with contextlib.suppress(FileNotFoundError):  # it has just exited
-                found[file.stem] = msgspec.json.decode(file.read_bytes(), type=ProcessRecord)
+                found[file.stem] = msgspec.json.decode(filesystem.read_shared(file), type=ProcessRecord)
         else:
             _remove(file)
     return found
@@ -112,5 +115,4 @@ def request_stop(folder: Path, *, only_on_demand: bool = False) -> set[str]:
 
 def _remove(file: Path) -> None:
     for suffix in (".json", ".stop", ".lock"):
-        with contextlib.suppress(FileNotFoundError, PermissionError):  # Windows refuses while another process reads it
-            file.with_suffix(suffix).unlink()
+        filesystem.discard(file.with_suffix(suffix))

@@ -27,6 +27,7 @@ from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.system import terminal
 
 PROGRESS_SECONDS = 5.0
 
@@ -137,7 +138,8 @@ def _warn_if_unfunded(session: Session, client: ChainClient, planned_stake: int)
     stake = max(planned_stake, client.stakes.stake_of(Role.TRAINER, client.address))
     if stake < client.training.min_trainer_stake():
         usual = client.currency.format(usual_stake(client), "exact")
-        session.note(f"warning: this wallet has too little stake to join a job; restart with --stake '{usual}'")
+        remedy = f"restart with --stake {terminal.quote(usual)}"
+        session.note(f"warning: this wallet has too little stake to join a job; {remedy}")
 
 
 def _require_one_process() -> None:

@@ -25,6 +25,7 @@ from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outco
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.jobs.verification import CertifiedJob, FalseStep, Progress, SavedProgress
 from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.system import terminal
 
 PROGRESS_SECONDS = 5.0
 
@@ -214,7 +215,8 @@ class JobVerification:
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"
         if outcome is not AccusationOutcome.DISMISSED and accused.accuser == self.client.address:
-            unstake = self.client.command(f"unstake '{self.client.currency.format(accused.bond, 'exact')}'")
+            bond = self.client.currency.format(accused.bond, "exact")
+            unstake = self.client.command(f"unstake {terminal.quote(bond)}")
             text += f"; to get the bond back, run: {unstake}"
         self.report(events.Judged(text, job=self.number, number=accused.number, outcome=outcome.name.lower()))
 

@@ -2,10 +2,8 @@
 
 import re
 import shutil
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions, Report
@@ -13,6 +11,7 @@ from hydra_node.datasets.readers.formats import guess_suffix
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system import filesystem
 
 _UNIXFS_CID = re.compile(r"(?:/ipfs/|ipfs://)?(Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52})/?")
 
@@ -30,15 +29,17 @@ def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
     if cid is None:
         yield source
         return
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
-        path = Path(folder) / str(cid)
+    with filesystem.scratch_folder("hydra-") as folder:
+        path = folder / str(cid)
         report(f"fetching {cid}")
         # The blocks, this copy and the dataset may share one disk.
         ipfs.get(cid, path, shutil.disk_usage(folder).free // 3)
         if path.is_file():
             suffix = guess_suffix(path)
             report(f"reading it as {suffix}; if that is wrong, keep the file's name with: ipfs add -w FILE")
-            path = path.rename(path.with_name(path.name + suffix))
+            named = path.with_name(path.name + suffix)
+            filesystem.replace(path, named)
+            path = named
         yield str(path)
 
 

@@ -29,6 +29,7 @@ from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
     from hydra_node.datasets.parquet import ParquetShard
@@ -201,11 +202,11 @@ def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[t
 
 def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Partition | None:
     rows = nbytes = 0
-    with tempfile.TemporaryDirectory(prefix="hydra-shards-") as folder:
+    with filesystem.scratch_folder("hydra-shards-") as folder:
         for data, count in shards:
             rows += count
             nbytes += Path(folder, f"{rows:08}.parquet").write_bytes(data)
-        return _Partition(ipfs.add(Path(folder)), rows, nbytes) if rows else None
+        return _Partition(ipfs.add(folder), rows, nbytes) if rows else None
 
 
 class _ParquetDataset(Dataset):

@@ -5,7 +5,7 @@ from pathlib import Path
 from msgspec import ValidationError
 
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem
 from hydra_node.system.schema import Document
 
 NAME = "network.json"
@@ -28,7 +28,7 @@ def read(directory: Path) -> Network | None:
     """Read the network file in `directory`, or return None if there is none. Raises InvalidNetworkFileError."""
     path = directory / NAME
     try:
-        return Network.from_json(path.read_bytes())
+        return Network.from_json(filesystem.read_shared(path))
     except FileNotFoundError:
         return None
     except ValidationError:
@@ -37,8 +37,8 @@ def read(directory: Path) -> Network | None:
 
 def write(directory: Path, rpc: str, bootstrap: tuple[str, ...]) -> None:
     network = Network(rpc=rpc, bootstrap=bootstrap)
-    write_private(private_directory(directory) / NAME, network.to_json())
+    filesystem.write_private(filesystem.private_directory(directory) / NAME, network.to_json())
 
 
 def remove(directory: Path) -> None:
-    (directory / NAME).unlink(missing_ok=True)
+    filesystem.remove(directory / NAME)

@@ -7,8 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from hydra_node.system import supervisor
-from hydra_node.system.filesystem import write_private
+from hydra_node.system import filesystem, supervisor
 from hydra_node.system.processes import python_command
 
 START_SECONDS = 30.0
@@ -42,7 +41,7 @@ class Service:
             try:
                 return self._start(listen, listen.removesuffix("0") + previous.read_text(encoding="ascii"))
             except supervisor.ProcessFailedError:
-                previous.unlink()  # another process has taken the port
+                filesystem.remove(previous)  # another process has taken the port
         return self._start(listen, listen)
 
     def down(self) -> bool:
@@ -64,7 +63,7 @@ class Service:
         child = supervisor.start(f"the devnet's {self.name}", command, self._file("log"), environment=environment)
         address = str(child.wait_for_event("serving", START_SECONDS)["address"])
         supervisor.Record(child.identity, _Serving(address, wanted)).save(self._file("json"))
-        write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
+        filesystem.write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
 
 

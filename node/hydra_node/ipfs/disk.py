@@ -8,13 +8,13 @@ from pathlib import Path
 from typing import BinaryIO
 
 from hydra_node.ipfs.errors import StorageError
-from hydra_node.system.filesystem import sync_directory
+from hydra_node.system import filesystem
 
 
 def move(path: Path, target: Path) -> None:
     """Rename within one file system."""
-    path.replace(target)
-    sync_directory(path.parent)
+    filesystem.replace(path, target)
+    filesystem.sync_directory(path.parent)
 
 
 @contextmanager
@@ -24,11 +24,11 @@ def atomic_write(path: Path) -> Iterator[BinaryIO]:
     try:
         with temporary.open("xb") as file:
             yield file
-        with temporary.open("rb+") as written:
-            os.fsync(written.fileno())
+            file.flush()
+            os.fsync(file.fileno())
         move(temporary, path)
     finally:
-        temporary.unlink(missing_ok=True)
+        filesystem.discard(temporary)
 
 
 @contextmanager
@@ -45,8 +45,7 @@ def atomic_create(path: Path) -> Iterator[Path]:
         _require_absent(path)
         move(temporary, path)
     finally:
-        if temporary.exists():
-            remove(temporary)
+        filesystem.discard(temporary)
 
 
 def _temporary_path(path: Path) -> Path:
@@ -57,16 +56,3 @@ def _temporary_path(path: Path) -> Path:
 def _require_absent(path: Path) -> None:
     if os.path.lexists(path):
         raise StorageError(f"{path} exists", remedy="choose another path")
-
-
-def remove(path: Path) -> None:
-    """Remove a file or directory tree without the recursion limit of `shutil.rmtree`."""
-    found = [path]
-    for each in found:
-        if each.is_dir() and not each.is_symlink():
-            found.extend(each.iterdir())
-    for each in reversed(found):
-        if each.is_dir() and not each.is_symlink():
-            each.rmdir()
-        else:
-            each.unlink()

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import hashlib
 import logging
-import shutil
 import threading
 from collections.abc import Iterable, Iterator
 from concurrent.futures import Future
@@ -26,6 +25,8 @@ from hydra_node.p2p.transport.frames import Buffer
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.setup import Setup, SetupCheck
 from hydra_node.swarm.workload import LoopWorkload
+from hydra_node.system import filesystem
+from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
 log = logging.getLogger(__name__)
 
@@ -131,7 +132,8 @@ class NetworkThread:
         self._leaving.set_result(None)
 
     def join(self) -> None:
-        self._thread.join()
+        while self._thread.is_alive():
+            self._thread.join(WAKE_SECONDS)
 
     def raise_if_failed(self) -> None:
         """Raise the error that has ended the thread, if there is one."""
@@ -140,6 +142,7 @@ class NetworkThread:
 
     def _run(self) -> None:
         try:
+            allow_many_open_files()
             with self._lock_folder():
                 tasks.run(self._run_node())
             self._ended.set_result(None)
@@ -162,7 +165,7 @@ class NetworkThread:
         with lock_directory(self._folder, label="folder"):
             yield
             if self._is_complete:
-                shutil.rmtree(self._job_dir, ignore_errors=True)
+                filesystem.discard(self._job_dir)
 
     async def _run_node(self) -> None:
         async with PeerNode.start(self._identity, *self._listen, self._bootstrap, self._job_dir) as node:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -31,6 +31,7 @@ from hydra_node.swarm import update
 from hydra_node.swarm.errors import TrainingInterruptedError
 from hydra_node.swarm.model import LoopModel
 from hydra_node.swarm.ranks import Command, Ranks
+from hydra_node.system.processes import WAKE_SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -62,10 +63,10 @@ class LocalBatch:
     def __init__(self, positions: Indices) -> None:
         self.positions = positions
         self.future: Future[Contribution] = Future()
-        self._started_at = time.monotonic()
+        self._started_at = time.perf_counter()
 
     def start_timer(self) -> None:
-        self._started_at = time.monotonic()
+        self._started_at = time.perf_counter()
 
     def submit(self, vector: Vector, *, declined: bool = False) -> None:
         """Pass the contribution to the all-reduce, unless that has one or has stopped waiting for it."""
@@ -105,7 +106,11 @@ class LoopWorkload:
     def next_local_batch(self, until: Callable[[], bool] = lambda: False) -> LocalBatch | None:
         """Run deferred calls until a local batch arrives; return None once `until()` holds or the all-reduce ends."""
         while not self._ended and not until():
-            match self._requests.get():
+            try:
+                request = self._requests.get(timeout=WAKE_SECONDS)
+            except Empty:
+                continue
+            match request:
                 case DeferredCall() as call:
                     call.run()
                 case None:

@@ -26,6 +26,9 @@ else:
 """The signal that kills a process unconditionally. On Windows every signal does."""
 CHECKOUT = Path(__file__).resolve().parents[3]
 """The repository's root, if Hydra runs from one. Its tools are looked up here, never from the current directory."""
+WAKE_SECONDS = 0.25
+"""The longest that the main thread may wait for a lock or queue at once. Windows delivers Ctrl-C only in between."""
+_OPEN_FILES = 10_240  # the most that every macOS grants
 _PR_SET_PDEATHSIG = 1
 _WATCH_SECONDS = 0.5
 
@@ -44,6 +47,17 @@ def protect_descendants() -> None:
     os.environ["PYTHONSAFEPATH"] = "1"
     # Windows would otherwise prefer a program in the current directory to one on PATH.
     os.environ["NODEFAULTCURRENTDIRECTORYINEXEPATH"] = "1"
+
+
+def allow_many_open_files() -> None:
+    """Raise the limit on open files and sockets. On macOS it starts at 256, which a node's peers alone can use up."""
+    if sys.platform != "win32":
+        import resource
+
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        wanted = _OPEN_FILES if hard == resource.RLIM_INFINITY else min(_OPEN_FILES, hard)
+        if soft != resource.RLIM_INFINITY and soft < wanted:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def spawn(

@@ -8,6 +8,7 @@
 
 Each process leads a session of its own. So Ctrl-C in the terminal does not reach it, and its descendants can be found
 even after it has died. Its output goes to a file and not to a pipe, which would break when the starter exits.
+Windows has no sessions. There, the descendants end with the process; see `windows`.
 """
 
 import contextlib
@@ -26,23 +27,22 @@ import msgspec
 import psutil
 
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory, write_private
-from hydra_node.system.processes import tied_to_parent
+from hydra_node.system import filesystem
+from hydra_node.system.processes import spawn, tied_to_parent
+
+if sys.platform == "win32":
+    from hydra_node.system import windows
 
 T = TypeVar("T")
 Event = Mapping[str, Any]
 """A JSON object that a process has printed on a line of its own. The field "event" holds its kind."""
 
-if sys.platform == "win32":
-    KILL = signal.SIGTERM
-else:
-    KILL = signal.SIGKILL
-"""The signal that kills a process unconditionally. On Windows every signal does."""
 STOP_SECONDS = 10.0
 MAX_LOG_BYTES = 10 << 20  # checked at each start
 _POLL_SECONDS = 0.05
 _QUOTED_LINES = 5
-_DETACHED_ON_WINDOWS = 0x208  # DETACHED_PROCESS | CREATE_NEW_PROCESS_GROUP
+# macOS and Windows deny access to a process that is on its way out.
+_JUST_EXITED = (ProcessLookupError, PermissionError, psutil.NoSuchProcess, psutil.AccessDenied)
 
 
 class ProcessFailedError(HydraError):
@@ -64,11 +64,17 @@ class Identity(msgspec.Struct, frozen=True):
         """Send a signal to the process and its group, unless it has exited."""
         if not self.running:
             return
-        with contextlib.suppress(ProcessLookupError):  # it has just exited
+        with contextlib.suppress(*_JUST_EXITED):
             if sys.platform == "win32":
-                os.kill(self.pid, number)
+                psutil.Process(self.pid).kill()
             else:
                 os.killpg(self.pid, number)
+
+    def request_stop(self) -> None:
+        """Ask the process to clean up and exit. One that has not called `on_stop_request` ends at once."""
+        if sys.platform == "win32" and self.running and windows.request_stop(self.pid):
+            return
+        self.send_signal(signal.SIGTERM)
 
     def stop(self) -> None:
         """Terminate the process, kill it after STOP_SECONDS, and kill what it has left behind.
@@ -76,7 +82,7 @@ class Identity(msgspec.Struct, frozen=True):
         Raises:
             HydraError: A process survived being killed.
         """
-        self.send_signal(signal.SIGTERM)
+        self.request_stop()
         poll(lambda: not self.running, STOP_SECONDS)
         if not poll(self._kill_session, STOP_SECONDS):
             raise HydraError(f"process {self.pid} or a child of it did not exit", remedy="kill it manually")
@@ -87,8 +93,8 @@ class Identity(msgspec.Struct, frozen=True):
             return True  # a PID is reused only once its session is empty, so today's members are strangers
         members = [pid for pid in psutil.pids() if _session_of(pid) == self.pid and _started_at(pid)]
         for pid in members:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, KILL)
+            with contextlib.suppress(*_JUST_EXITED):
+                psutil.Process(pid).kill()
         return not members
 
 
@@ -99,13 +105,13 @@ class Record(msgspec.Struct, Generic[T], frozen=True):
     details: T
 
     def save(self, path: Path) -> None:
-        write_private(path, msgspec.json.encode(self))
+        filesystem.write_private(path, msgspec.json.encode(self))
 
 
 def find(path: Path, details: type[T]) -> Record[T] | None:
     """Return the record in `path` if its process is still running. Raises HydraError if the file is unreadable."""
     try:
-        record = msgspec.json.decode(path.read_bytes(), type=Record[object])
+        record = msgspec.json.decode(filesystem.read_shared(path), type=Record[object])
         found = Record(record.process, msgspec.convert(record.details, details))
     except FileNotFoundError:
         return None
@@ -120,7 +126,7 @@ def stop(path: Path) -> bool:
     record = find(path, object)
     if record is not None:
         record.process.stop()
-    path.unlink(missing_ok=True)
+    filesystem.remove(path)
     return record is not None
 
 
@@ -230,24 +236,24 @@ def start(
         environment: All its environment variables. By default, those of this process.
         secret: What it reads from standard input, such as a password.
         output: A separate file for its standard output, which holds the events.
-        outlives: If false, Linux terminates it when the calling thread ends, even if this process is killed.
+        outlives: If false, it ends even if this process is killed: on Linux with the calling thread, and on Windows
+            with the process. macOS has no such means.
     """
     if sys.platform == "linux" and not outlives:
         command = tied_to_parent(command)
     with _open_log(log) as errors, _open_log(output or log) as events:
         # Earlier runs have written to these files, and their events must not be taken for this one's.
         new_errors, new_events = _Lines(log, errors.tell()), _Lines(output or log, events.tell())
-        process = subprocess.Popen(  # noqa: S603  this project's own commands, no shell
+        process = spawn(
             command,
-            env=environment,
+            environment,
+            outlives=outlives or sys.platform != "win32",  # `stop` finds its descendants by their session
             stdin=subprocess.PIPE,
             stdout=events,
             stderr=errors if output else subprocess.STDOUT,
-            start_new_session=True,
-            creationflags=_DETACHED_ON_WINDOWS if sys.platform == "win32" and outlives else 0,
         )
     assert process.stdin is not None
-    with contextlib.suppress(BrokenPipeError), process.stdin as pipe:  # an early exit is reported by the wait
+    with contextlib.suppress(OSError), process.stdin as pipe:  # an early exit is reported by the wait
         pipe.write(secret)
     identity = Identity(process.pid, _started_at(process.pid) or "")
     return Child(name, process, identity, new_errors, new_events)
@@ -264,15 +270,16 @@ def poll(condition: Callable[[], T | None], seconds: float) -> T | None:
 
 
 def _open_log(path: Path) -> BinaryIO:
-    private_directory(path.parent)
+    filesystem.private_directory(path.parent)
     if path.exists() and path.stat().st_size > MAX_LOG_BYTES:
-        path.replace(path.with_name(f"{path.name}.1"))
+        with contextlib.suppress(PermissionError):  # Windows, while somebody follows the log; the next start will do it
+            filesystem.replace(path, path.with_name(f"{path.name}.1"))
     return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
 
 
 def _started_at(pid: int) -> str | None:
     """Return the start time of a process, or None if it is not running."""
-    if Path("/proc/self").exists():  # psutil's start time would change whenever the clock is set
+    if sys.platform == "linux":  # psutil's start time would change whenever the clock is set
         try:
             stat = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace")
         except OSError:

@@ -20,6 +20,7 @@ from typing import Any
 
 import win32api
 import win32con
+import win32console
 import win32event
 import win32job
 
@@ -28,6 +29,7 @@ def spawn(
     command: Sequence[str], environment: Mapping[str, str], *, outlives: bool, **streams: Any
 ) -> subprocess.Popen[bytes]:
     """Start a process whose descendants end with it; see `processes.spawn`."""
+    environment = {**environment, "PYTHONIOENCODING": "utf-8"}  # as its log is read
     if command[0] == sys.executable and sys.prefix != sys.base_prefix:
         # A virtual environment's python.exe only launches the interpreter, so the caller would measure, pause and
         # record the wrong process. `multiprocessing` bypasses it in the same way.
@@ -35,8 +37,10 @@ def spawn(
         command = [vars(sys)["_base_executable"], *command[1:]]
     start = functools.partial(subprocess.Popen[bytes], command, env=environment, **streams)
 
-    # A hidden console of its own. Ctrl-C and the closing of the user's terminal do not reach it.
-    flags = subprocess.CREATE_NO_WINDOW
+    if outlives or not win32console.GetConsoleWindow():
+        flags = subprocess.CREATE_NO_WINDOW  # a hidden console of its own, which nobody can close
+    else:
+        flags = subprocess.CREATE_NEW_PROCESS_GROUP  # it can print warnings in this console, but ignores Ctrl-C
     breakaway = subprocess.CREATE_BREAKAWAY_FROM_JOB if outlives else 0
     try:
         process = start(creationflags=flags | breakaway)

@@ -1,6 +1,7 @@
 """With this directory on PYTHONPATH, Hydra's modules take their branches for macOS. Libraries are unaffected."""
 
 import builtins
+import fcntl
 import re
 
 ATTRIBUTES = {
@@ -9,8 +10,9 @@ ATTRIBUTES = {
     "select": r"epoll",
     "time": r"CLOCK_BOOTTIME",
     "sys": "",
+    "fcntl": "",
 }
-OVERRIDES = {("sys", "platform"): "darwin"}
+OVERRIDES = {("sys", "platform"): "darwin", ("fcntl", "F_FULLFSYNC"): fcntl.F_GETFD}
 original_import = builtins.__import__
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import shutil
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
@@ -23,6 +22,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.system import filesystem
 from hydra_validator.audit import sandboxed, settlement, workbench
 from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
@@ -241,7 +241,7 @@ class TrainingJudge(Judge):
         prefix = f"audit/{self.job_id}/"
         folder = journal_of(self.services, self.job_id).folder.parent
         if folder.exists():
-            shutil.rmtree(folder)
+            filesystem.remove(folder)
         if not any(tags.read(host.store, pin)[0].startswith(prefix) for pin in host.store.pins()):
             return
         rounds = settlements.settled_rounds(self._client.history, self.job_id)

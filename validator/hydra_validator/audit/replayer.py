@@ -16,6 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.system import filesystem
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Replay, StepWork
 from hydra_validator.audit.sandboxed import Refuted
@@ -163,11 +164,11 @@ class Replayer:
     def _delete_unneeded(self, candidates: set[bytes]) -> None:
         # Not in a thread: the same step could be saved again meanwhile.
         for record in candidates - self._needed_records():
-            self.file_of(record).unlink(missing_ok=True)
+            filesystem.remove(self.file_of(record))
 
     def _read_saved(self) -> list[StepWork]:
         self._folder.mkdir(parents=True, exist_ok=True)
         for unfinished in self._folder.glob(".*"):
-            unfinished.unlink()
+            filesystem.remove(unfinished)
         saved = [work_of(accusations.read_step(file).record) for file in self._folder.iterdir()]
         return sorted(saved, key=lambda work: work.step)

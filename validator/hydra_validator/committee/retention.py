@@ -21,7 +21,7 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.events import ModelKept, Topic
@@ -57,11 +57,11 @@ def reserve(services: Services, job_id: int, size: int) -> None:
     folder = _reservations(services)
     total = 0
     # Written before the others are read: of two jobs that are appraised at once, at least one sees the other.
-    write_private(folder / str(job_id), b"%d" % size)
+    filesystem.write_private(folder / str(job_id), b"%d" % size)
     for file in filter(lambda each: each.name.isdecimal(), folder.iterdir()):
         job = job_state(services.watch.client.history, int(file.name))
         if job.ended_at or (job.started_at and not services.watch.is_member(int(file.name))):
-            file.unlink(missing_ok=True)
+            filesystem.remove(file)
         else:
             with contextlib.suppress(FileNotFoundError):  # declined meanwhile
                 total += int(file.read_bytes())
@@ -71,13 +71,13 @@ def reserve(services: Services, job_id: int, size: int) -> None:
 
 def release(services: Services, job_id: int) -> None:
     """Delete the reservation and the inputs of a job that this validator has declined. Blocking."""
-    (_reservations(services) / str(job_id)).unlink(missing_ok=True)
+    filesystem.remove(_reservations(services) / str(job_id))
     tags.discard(services.host.store, lambda name: name.startswith(f"{input_tag(job_id)}/"))
 
 
 def _reservations(services: Services) -> Path:
     client = services.watch.client
-    return private_directory(
+    return filesystem.private_directory(
         services.host.directory / "reserved" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
     )
 

@@ -35,7 +35,8 @@ class Artifact:
 
 def names() -> list[str]:
     """Return the names of all packaged contracts."""
-    return sorted(path.stem for path in ARTIFACTS.glob("[A-Z]*.json"))
+    # Not plan.json. A pattern cannot say that, because Windows matches it without regard to case.
+    return sorted(path.stem for path in ARTIFACTS.glob("*.json") if path.stem[0].isupper())
 
 
 @cache
@@ -43,7 +44,7 @@ def load(name: str) -> Artifact:
     """Return a contract's artifact. Raises `HydraError`."""
     if name not in names():
         raise HydraError(f"unknown contract {name[:80]!r}", expected=f"one of {', '.join(names())}")
-    artifact = json.loads((ARTIFACTS / f"{name}.json").read_text())
+    artifact = json.loads((ARTIFACTS / f"{name}.json").read_bytes())
     return Artifact(name, artifact["abi"], artifact["bytecode"])
 
 

@@ -24,7 +24,7 @@ from hydra_node.chain.events.base import E, Event, JobEvent
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory
+from hydra_node.system import filesystem
 
 DEPTH = 64
 _REMEMBERED_TIPS = 4
@@ -250,14 +250,14 @@ class EventStore:
 
 
 def _open_file(path: Path, schema: str) -> sqlite3.Connection:
-    private_directory(path.parent)
+    filesystem.private_directory(path.parent)
     try:
         return open_database(path, schema)
     except sqlite3.OperationalError:
         raise
     except sqlite3.DatabaseError:  # the file is corrupt, but it is only a cache
         for suffix in ("", "-wal", "-shm"):
-            path.with_name(path.name + suffix).unlink(missing_ok=True)
+            filesystem.remove(path.with_name(path.name + suffix))
         return open_database(path, schema)
 
 

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from datetime import datetime
+from datetime import UTC, datetime
 
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
@@ -38,4 +38,4 @@ async def wait_until(rpc: Rpc, timestamp: int, timeout: float) -> int:
 
 def format_timestamp(timestamp: int) -> str:
     """Format a timestamp in the local time zone: "2026-12-01 10:30:00 CET"."""
-    return datetime.fromtimestamp(timestamp).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
+    return datetime.fromtimestamp(timestamp, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")

@@ -28,7 +28,7 @@ from hydra_node.chain.database import open_database
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory
+from hydra_node.system import filesystem
 
 log = logging.getLogger(__name__)
 
@@ -133,7 +133,7 @@ class Outbox:
     def __init__(self, path: Path) -> None:
         self._path = path
         # Whoever reads the file can broadcast its signed transactions, including those that were canceled.
-        private_directory(path.parent)
+        filesystem.private_directory(path.parent)
         self._lock = threading.Lock()
         with self._translate_errors():
             sqlite3.connect(path).close()
@@ -234,7 +234,7 @@ class Outbox:
         return False
 
     def _owner_lock(self, owner: str) -> FileLock:
-        folder = private_directory(self._path.parent / "owners")
+        folder = filesystem.private_directory(self._path.parent / "owners")
         return FileLock(folder / f"{owner}.lock", thread_local=False)
 
     @contextmanager
@@ -267,7 +267,7 @@ def _remove(lock: FileLock) -> None:
     # Windows cannot delete an open file. Releasing it first is safe, since no later owner has the same name.
     with cleaning_up("cannot remove a lock file"):
         lock.release()
-        Path(lock.lock_file).unlink(missing_ok=True)
+        filesystem.remove(Path(lock.lock_file))
 
 
 def _to_json(value: object) -> str:

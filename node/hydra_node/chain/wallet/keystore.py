@@ -21,6 +21,7 @@ from eth_utils.address import is_hex_address, to_checksum_address
 
 from hydra_node.chain.wallet.password import Password
 from hydra_node.errors import HydraError
+from hydra_node.system import file_names, terminal
 from hydra_node.system.filesystem import create_private, private_directory
 
 MAX_INDEX = 2**31 - 1
@@ -235,13 +236,15 @@ class WalletStore:
         return [path for path in self._files() if path not in valid]
 
     def _files(self) -> Sequence[Path]:
-        return sorted(self._directory.glob("*.json"))
+        return sorted(self._directory.glob("*.json"), key=str)
 
     def _path(self, name: str) -> Path:
         if not _NAME.fullmatch(name):
             raise InvalidWalletError(
                 f"{name[:80]!r} is not a valid wallet name", expected="a letter or digit, then letters, digits or . _ -"
             )
+        if not file_names.is_portable(name):
+            raise InvalidWalletError(f"{name!r} cannot name a file on Windows", remedy="choose another wallet name")
         return self._directory / f"{name}.json"
 
     def _store(self, name: str, wallet: Wallet, password: Password) -> Wallet:
@@ -284,7 +287,7 @@ def read_secret(path: Path) -> str:
         raise InvalidWalletError(
             f"the file {path} cannot be read ({error.strerror})", remedy="check the path"
         ) from None
-    text = raw.decode("utf-8", errors="replace")
+    text = raw.decode(terminal.encoding_of(raw), errors="replace")
     if len(raw) > MAX_SECRET_FILE or "\ufffd" in text:
         del raw, text
         raise InvalidWalletError(f"{path} holds no private key or recovery phrase", expected="one of them as text")

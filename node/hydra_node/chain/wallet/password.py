@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from hydra_node.errors import HydraError
+from hydra_node.system import terminal
 
 PASSWORD_VARIABLE = "HYDRA_PASSWORD"  # noqa: S105  the name of a variable
 PASSWORD_FILE_VARIABLE = "HYDRA_PASSWORD_FILE"  # noqa: S105  the name of a variable
@@ -50,7 +51,7 @@ def read_password(file: Path | None = None, *, prompt: str = "Wallet password: "
         return _from_file(file)
     if environment.get(PASSWORD_VARIABLE):
         return _checked(Password(environment[PASSWORD_VARIABLE]), f"the variable {PASSWORD_VARIABLE}")
-    if sys.stdin is None or not sys.stdin.isatty():
+    if not terminal.can_prompt():
         raise HydraError(
             "no wallet password was provided and there is no terminal to prompt on",
             remedy=f"set {PASSWORD_FILE_VARIABLE} to a file that holds it, or {PASSWORD_VARIABLE}; "
@@ -69,7 +70,7 @@ def _from_file(path: Path) -> Password:
     except OSError as error:
         raise HydraError(f"the password file {path} cannot be read ({error.strerror})") from None
     try:
-        text = Password(raw.decode())
+        text = Password(raw.decode(terminal.encoding_of(raw)))
     except UnicodeDecodeError:
         raise HydraError(f"the password file {path} is not UTF-8 text") from None
     return _checked(Password(text.removesuffix("\n").removesuffix("\r")), f"the file {path}")

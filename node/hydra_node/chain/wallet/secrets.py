@@ -12,7 +12,7 @@ from pathlib import Path
 import msgspec
 
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import create_private, private_directory, sync_directory
+from hydra_node.system import filesystem
 
 Value = int | str | bytes
 SALT_BYTES = 32
@@ -45,9 +45,9 @@ class SecretStore:
         data = msgspec.json.encode(packed)
         if len(data) > MAX_RECORD:
             raise HydraError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
-        private_directory(self._directory)
+        filesystem.private_directory(self._directory)
         try:
-            create_private(self._path(key), data)
+            filesystem.create_private(self._path(key), data)
         except FileExistsError:
             if self.get(key) != dict(record):
                 raise HydraError(
@@ -58,7 +58,7 @@ class SecretStore:
         """Return a record, or None. Raises `HydraError` if its file is corrupt."""
         path = self._path(key)
         try:
-            with path.open("rb") as file:
+            with filesystem.open_shared(path) as file:
                 packed = msgspec.json.decode(file.read(MAX_RECORD), type=dict[str, int | str | _Binary])
         except FileNotFoundError:
             return None
@@ -68,9 +68,9 @@ class SecretStore:
 
     def delete(self, key: str) -> None:
         """Delete a record if it exists. Call this only after the reveal is mined."""
-        self._path(key).unlink(missing_ok=True)
+        filesystem.remove(self._path(key))
         if self._directory.is_dir():
-            sync_directory(self._directory)
+            filesystem.sync_directory(self._directory)
 
     def pending(self, prefix: str = "") -> dict[str, dict[str, Value]]:
         """Return the unrevealed records whose keys start with `prefix`."""

@@ -15,7 +15,7 @@ from hydra_node.chain.wallet import password
 from hydra_node.cli.console.groups import INTERRUPTED, Commands
 from hydra_node.client import config
 from hydra_node.errors import HydraError
-from hydra_node.system import allocator, extras, logs, processes
+from hydra_node.system import allocator, extras, logs, processes, terminal
 
 EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."
 EXIT_GRACE_SECONDS = 2.0
@@ -46,12 +46,12 @@ def run(app: typer.Typer, name: str) -> None:
     allocator.retain_freed_memory()
     processes.protect_descendants()
     password.withhold_from_descendants()
-    for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts its background jobs with SIGINT ignored
-        signal.signal(number, signal.default_int_handler)
+    terminal.prepare_streams()
+    processes.on_stop_request(signal.default_int_handler)  # a shell starts its background jobs with SIGINT ignored
     try:
         logs.configure(config.check_log_level(config.current().get("log") or "warning"), sys.stderr)
         with extras.explained():
-            app()
+            app(terminal.arguments())
     except (HydraError, OSError) as error:
         sys.stderr.write(f"{name}: {_explain(error)}\n")
         sys.exit(2)

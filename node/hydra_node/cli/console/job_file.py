@@ -21,6 +21,7 @@ from typer.core import TyperOption
 
 from hydra_node.cli.console.client_options import NodeOptions
 from hydra_node.errors import HydraError
+from hydra_node.system import terminal
 
 SPEC_OVERRIDES = "hydra.spec_overrides"  # the key of the `[spec]` table in the context's `meta`
 MAX_FILE_BYTES = 64 * 1024
@@ -70,7 +71,7 @@ def _read(path: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     if len(content) > MAX_FILE_BYTES:
         raise HydraError(f"{path} is too large", expected=f"at most {MAX_FILE_BYTES:,} bytes of TOML")
     try:
-        text = content.decode("utf-8-sig")
+        text = content.decode(terminal.encoding_of(content))
         options = tomllib.loads(text, parse_float=str)  # amounts must keep all their digits
         spec = tomllib.loads(text).get("spec", {})
     except (ValueError, RecursionError) as error:

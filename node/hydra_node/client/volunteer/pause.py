@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 
 from hydra_node.client.volunteer import folder_of
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -24,13 +24,13 @@ class Pause(msgspec.Struct, frozen=True):
 
 def begin(home: Path, pause: Pause) -> None:
     """Pause the trainers, in place of any earlier pause."""
-    private_directory(folder_of(home))
-    write_private(_file(home), msgspec.json.encode(pause))
+    filesystem.private_directory(folder_of(home))
+    filesystem.write_private(_file(home), msgspec.json.encode(pause))
 
 
 def end(home: Path) -> None:
     """End the pause, if there is one."""
-    _file(home).unlink(missing_ok=True)
+    filesystem.remove(_file(home))
 
 
 def current(home: Path) -> Pause | None:

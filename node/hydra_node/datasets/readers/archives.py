@@ -7,14 +7,15 @@ import stat
 import tarfile
 import tempfile
 import zipfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PureWindowsPath
 from typing import IO, Any
 
 import pyarrow as pa
 
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.system import file_names
 
 ARCHIVES = (".zip", ".tar", ".tgz")
 CODECS: dict[str, Callable[[Path], Any]] = {
@@ -54,6 +55,7 @@ class Extractor:
     def __init__(self, scratch: Path) -> None:
         self._scratch = scratch
         self._left = FREE_BYTES
+        self._placed: set[str] = set()  # as text, because paths compare without regard to case on Windows
 
     def decompress(self, path: Path) -> Path:
         """Return a decompressed copy of a file, or `path` if it is not compressed."""
@@ -68,10 +70,11 @@ class Extractor:
         """Extract a zip or tar archive and return its directory."""
         folder = Path(tempfile.mkdtemp(dir=self._scratch))
         members = _tar_members if format_of(path) in (".tar", ".tgz") else _zip_members
-        for name, file in members(self.decompress(path)):
-            if file is None:
-                raise ValueError(f"{name!r} is a link or device, which could escape the archive")
-            self._copy(file, folder, name)
+        with closing(members(self.decompress(path))) as opened:
+            for name, file in opened:
+                if file is None:
+                    raise ValueError(f"{name!r} is a link or device, which could escape the archive")
+                self._copy(file, folder, name)
         return folder
 
     def charge(self, size: int) -> None:
@@ -86,7 +89,7 @@ class Extractor:
             if member.anchor or ".." in member.parts:
                 raise ValueError(f"the path {name!r} escapes the archive")
             self.charge(_FILE_BYTES * len(member.parts))
-            target = folder.joinpath(*member.parts)
+            target = self._place(folder, member.parts)
             target.parent.mkdir(parents=True, exist_ok=True)
             with target.open("xb") as file:
                 while chunk := source.read(1 << 20):
@@ -94,15 +97,25 @@ class Extractor:
                     file.write(chunk)
         return target
 
+    def _place(self, folder: Path, parts: tuple[str, ...]) -> Path:
+        """Return where a member goes. Raises ValueError if the disk would merge it with another, as `Cat` and `cat`."""
+        path = folder
+        for part in parts:
+            path /= file_names.stored(part)
+            if str(path) not in self._placed and path.exists():
+                raise ValueError(f"this disk cannot tell {part!r} from a name that differs only in case; rename one")
+            self._placed.add(str(path))
+        return path
 
-def _tar_members(path: Path) -> Iterator[tuple[str, IO[bytes] | None]]:
+
+def _tar_members(path: Path) -> Generator[tuple[str, IO[bytes] | None]]:
     with tarfile.open(path, "r:") as archive:
         for member in archive:
             if not member.isdir():
                 yield member.name, archive.extractfile(member) if member.isfile() else None
 
 
-def _zip_members(path: Path) -> Iterator[tuple[str, IO[bytes] | None]]:
+def _zip_members(path: Path) -> Generator[tuple[str, IO[bytes] | None]]:
     with zipfile.ZipFile(path) as archive:
         for member in archive.infolist():
             name = member.filename

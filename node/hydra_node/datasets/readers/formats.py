@@ -22,6 +22,7 @@ from hydra_node.datasets.columns import MAX_ROW_BYTES
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import Report, archives
 from hydra_node.datasets.readers.archives import CODECS, reading
+from hydra_node.system import file_names
 
 MAX_CLASSES = 50_000
 MAX_JSON_BYTES = 256 * 1024 * 1024
@@ -259,7 +260,18 @@ def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]
 
 def read_npz(file: File) -> Records:
     """Read an extracted .npz archive, with one column per array. Integer labels `y` are class indices."""
-    arrays = {path.stem: np.asarray(np.load(path, mmap_mode="r")) for path in sorted(file.path.glob("*.npy"))}
+    # Sorted as text, because Windows would sort the paths without regard to case, and so reorder the columns.
+    paths = sorted(file.path.glob("*.npy"), key=lambda path: file_names.original(path.name))
+    arrays: dict[str, Any] = {}
+    try:
+        for path in paths:
+            arrays[file_names.original(path.stem)] = np.asarray(np.load(path, mmap_mode="r"))
+        yield from _array_rows(file, arrays)
+    finally:
+        arrays.clear()  # a traceback would keep the files mapped, and Windows could not delete them
+
+
+def _array_rows(file: File, arrays: dict[str, Any]) -> Records:
     shapes = {name: array.shape for name, array in arrays.items()}
     if len({shape[:1] for shape in shapes.values()}) != 1 or not all(a.ndim and a.nbytes for a in arrays.values()):
         raise InvalidDataError(f"{file.name} has arrays of shapes {shapes}", expected="X (n, ...) and y (n,)")
@@ -270,7 +282,9 @@ def read_npz(file: File) -> Records:
             count = max(int(y.max()) + 1, len(file.context.names.get("y", ())))
             file.context.names["y"] = tuple(map(str, range(count)))
     for i in range(max(map(len, arrays.values()))):
-        yield f"{file.name}, row {i + 1}", {name: a[i] if a.ndim > 1 else a.item(i) for name, a in arrays.items()}
+        # Copies, because a view would keep its file mapped too.
+        row = {name: array[i].copy() if array.ndim > 1 else array.item(i) for name, array in arrays.items()}
+        yield f"{file.name}, row {i + 1}", row
 
 
 def read_text(file: File) -> Records:

@@ -4,7 +4,7 @@ import os
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from hydra_node.datasets.errors import InvalidDataError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, formats
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
+from hydra_node.system import file_names
 
 # Download a dataset from the Hugging Face Hub, without letting it name files elsewhere.
 
@@ -122,6 +123,7 @@ class Source:
         self._is_folder = path.is_dir()
         self._root = (path if self._is_folder else path.parent).resolve()
         self._unlisted: set[Path] = set()  # the images beside a table to which no row has referred so far
+        self._passes: list[Generator[Any]] = []
 
     def find_files(self, split: str, options: ReadOptions) -> None:
         """Choose the files to read, and the columns that may refer to images."""
@@ -139,6 +141,16 @@ class Source:
         self._path_columns = {*usual, options.image} - {*options.drop, options.text, options.label}
 
     def __iter__(self) -> Records:
+        records = self._records()
+        self._passes.append(records)
+        return records
+
+    def close(self) -> None:
+        """Close the files of passes that were not read to the end. Until then, Windows could not delete them."""
+        for records in self._passes:
+            records.close()
+
+    def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
         labeled_texts = len(set(self._labels.values()) - {None}) > 1
         for path, file in self._files.items():
             label = {"label": self._labels[path]} if self._labels else {}
@@ -167,12 +179,12 @@ class Source:
             )
 
     def _walk(self, folder: Path) -> Iterator[Path]:
-        for entry in sorted((self._root / folder).iterdir(), key=lambda each: unicodedata.normalize("NFC", each.name)):
-            if _SYSTEM_FILE.fullmatch(entry.name):
+        for entry in sorted((self._root / folder).iterdir(), key=_name_order):
+            if _SYSTEM_FILE.fullmatch(file_names.original(entry.name)):
                 self.context.report("left out hidden and system files")
             elif entry.is_file():
                 yield folder / entry.name
-            elif entry.is_symlink() and any(entry.samefile(parent) for parent in entry.parents):
+            elif entry.resolve() != entry and any(entry.samefile(parent) for parent in entry.parents):
                 raise ValueError(f"{entry} links to a folder that contains it")
             else:
                 yield from self._walk(folder / entry.name)
@@ -229,10 +241,13 @@ class Source:
         """Replace an image path, which is relative to `table`, with the file's contents."""
         if not (isinstance(value, str) and value.lower().endswith(_IMAGES)) or "://" in value:
             return value
-        name = os.path.normpath(self._root / table.parent / value.replace("\\", "/"))
+        written = Path(value.replace("\\", "/"))
+        if not written.anchor:
+            written = Path(*map(file_names.stored, written.parts))
+        name = os.path.normpath(self._root / table.parent / written)
         spellings = map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
         path = next((each for each in spellings if each.is_relative_to(self._root) and each.is_file()), None)
-        path = path or self._by_name.get(value)
+        path = path or self._by_name.get(file_names.stored(value))
         if path is None:
             raise InvalidDataError(
                 f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
@@ -254,6 +269,11 @@ class Source:
             self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
 
 
+def _name_order(path: Path) -> str:
+    """Return a key that sorts files alike on every system, so that the same data gives the same dataset."""
+    return unicodedata.normalize("NFC", file_names.original(path.name))
+
+
 def _read_bytes(path: Path) -> bytes:
     if path.stat().st_size > MAX_ROW_BYTES:
         raise ValueError(f"{path.name} exceeds {MAX_ROW_BYTES:,} bytes")
@@ -272,10 +292,10 @@ def _split_folder(folder: Path) -> str:
 
 def _folder_labels(paths: list[Path], report: Report) -> dict[Path, str | None]:
     """Label each file with its top folder, disregarding split folders and wrapper folders."""
-    folders = {path.parent: list(path.parent.parts) for path in paths}
+    folders = {path.parent: list(map(file_names.original, path.parent.parts)) for path in paths}
     if all(map(_split_folder, folders)):
         for folder, parts in folders.items():
-            parts.remove(_split_folder(folder))
+            parts.remove(file_names.original(_split_folder(folder)))
     deepest = max(map(len, folders.values()))
     if not deepest:
         return {}

@@ -2,10 +2,9 @@
 
 import math
 import re
-import tempfile
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
@@ -17,6 +16,7 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_roles, label
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.profile import ColumnProfile, Form
 from hydra_node.datasets.readers.sources import Source, open_source
+from hydra_node.system import filesystem
 
 MAX_IMAGE_SIDE = 128
 """Limit on the default size of images for campaigns and built-in models. Datasets keep the original files."""
@@ -40,11 +40,13 @@ def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iter
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with tempfile.TemporaryDirectory(prefix="hydra-data-") as scratch:
+    with filesystem.scratch_folder("hydra-data-") as scratch:
         # Both passes make the same observations. The cache reports each only once.
-        table = Table(open_source(str(source), options, Path(scratch).resolve(), cache(report)), options)
-        table.scan()
-        yield table
+        opened = open_source(str(source), options, scratch.resolve(), cache(report))
+        with closing(opened):
+            table = Table(opened, options)
+            table.scan()
+            yield table
 
 
 class Table:

@@ -4,7 +4,6 @@ import argparse
 import asyncio
 import contextlib
 import os
-import signal
 import sys
 import time
 from pathlib import Path
@@ -20,6 +19,7 @@ from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.producer import BlockProducer
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.errors import HydraError
+from hydra_node.system.processes import on_stop_request
 
 
 def main() -> int:
@@ -43,8 +43,7 @@ def main() -> int:
 
 
 async def _serve(producer: BlockProducer, port: int) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: producer.stop())
+    on_stop_request(lambda *_: producer.stop())
     runner = web.AppRunner(jsonrpc.application(EthApi(producer).methods()), access_log=None, shutdown_timeout=2)
     await runner.setup()
     try:

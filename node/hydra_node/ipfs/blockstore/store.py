@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.disk import atomic_write, move, remove
+from hydra_node.ipfs.disk import atomic_write, move
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     CorruptBlockError,
@@ -35,7 +35,7 @@ from hydra_node.ipfs.errors import (
 )
 from hydra_node.ipfs.ipld.cid import DIGEST_BYTES, MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.links import decode_links, walk_dag
-from hydra_node.system.filesystem import sync_directory
+from hydra_node.system import filesystem
 
 LOCK_SECONDS = 60.0
 ABANDONED_SECONDS = 3600.0
@@ -70,12 +70,12 @@ class _CidFolder:
 
     def add(self, cid: Cid) -> None:
         (self.path / str(cid)).touch()
-        sync_directory(self.path)
+        filesystem.sync_directory(self.path)
 
     def discard(self, cid: Cid) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            (self.path / str(cid)).unlink()
-            sync_directory(self.path)
+        if cid in self:
+            filesystem.remove(self.path / str(cid))
+            filesystem.sync_directory(self.path)
 
 
 class BlockStore:
@@ -132,12 +132,11 @@ class BlockStore:
                 with self._locked():
                     self._check_quota(files)
                     for path, temporary in staged.items():
-                        path.parent.mkdir(exist_ok=True)
-                        temporary.replace(path)  # repairs a corrupt copy, and restarts the grace period of `gc`
-                list(writers.map(sync_directory, {self._blocks, *(path.parent for path in files)}))
+                        _install(temporary, path, files[path])
+                list(writers.map(filesystem.sync_directory, {self._blocks, *(path.parent for path in files)}))
         finally:
             for temporary in staged.values():
-                temporary.unlink(missing_ok=True)
+                filesystem.discard(temporary)
 
     def _check_quota(self, files: Mapping[Path, bytes]) -> None:
         quota = self.quota
@@ -171,7 +170,7 @@ class BlockStore:
     def _read(self, cid: Cid) -> bytes:
         """Read and verify a block without quarantining it, for callers that hold the lock."""
         try:
-            with self._path(cid.digest).open("rb") as file:
+            with filesystem.open_shared(self._path(cid.digest)) as file:
                 data = file.read(MAX_BLOCK_BYTES + 1)
         except FileNotFoundError as error:
             raise BlockNotFoundError(
@@ -223,7 +222,7 @@ class BlockStore:
     def quota(self) -> int | None:
         """Maximum total size of all blocks in bytes, shared by all processes, or None if unlimited."""
         try:
-            return int((self.directory / "quota").read_bytes())
+            return int(filesystem.read_shared(self.directory / "quota"))
         except FileNotFoundError:
             return None
         except ValueError as error:
@@ -232,7 +231,7 @@ class BlockStore:
     def set_quota(self, quota: int | None) -> None:
         """Set the quota in bytes, or remove it with None. Existing blocks are never evicted."""
         if quota is None:
-            (self.directory / "quota").unlink(missing_ok=True)
+            filesystem.remove(self.directory / "quota")
             return
         with atomic_write(self.directory / "quota") as file:
             file.write(b"%d" % quota)
@@ -280,7 +279,7 @@ class BlockStore:
             for each in reversed([each for cid in cids for each in walk_dag(cid, self._available_links)]):
                 if each.digest.hex() not in live and self.has(each):
                     removed += self.size(each)
-                    self._path(each.digest).unlink()
+                    filesystem.remove(self._path(each.digest))
         return removed
 
     def want(self, cid: Cid) -> None:
@@ -302,8 +301,12 @@ class BlockStore:
 
     def changes(self) -> tuple[int, ...]:
         """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
-        changing = (self._wanted.path, self._quarantine, self.directory)
-        return tuple(folder.stat().st_mtime_ns for folder in changing)
+        # Not the store's own folder: on Windows, every use of the lock creates and deletes a file there.
+        times = []
+        for path in (self._wanted.path, self._quarantine, self.directory / "quota"):
+            with contextlib.suppress(FileNotFoundError):  # there is no quota
+                times.append(path.stat().st_mtime_ns)
+        return tuple(times)
 
     def pins(self) -> set[Cid]:
         """Return the roots of the pinned DAGs."""
@@ -343,8 +346,8 @@ class BlockStore:
             removed = []
             cutoff = time.time() - grace_seconds if grace_seconds else float("inf")
             for path in list(self._blocks.glob(f"{_HEX_BYTE}/{_HEX_BYTE * DIGEST_BYTES}")):
-                if path.name not in live and path.stat().st_mtime <= cutoff:
-                    path.unlink()
+                is_garbage = path.name not in live and path.stat().st_mtime <= cutoff
+                if is_garbage and filesystem.discard(path):
                     removed.append(path.name)
             for root in self._public:
                 if root.digest.hex() not in live and not self.has(root):
@@ -352,7 +355,7 @@ class BlockStore:
         for path in self._tmp.iterdir():
             with contextlib.suppress(FileNotFoundError):  # its writer has just finished
                 if time.time() - path.stat().st_mtime >= ABANDONED_SECONDS:
-                    remove(path)
+                    filesystem.discard(path)
         return removed
 
     def _live_digests(self) -> set[str]:
@@ -401,6 +404,15 @@ class BlockStore:
             yield
         finally:
             lock.release()
+
+
+def _install(temporary: Path, path: Path, data: bytes) -> None:
+    """Give a staged block its place, which repairs a corrupt copy and restarts the grace period of `gc`."""
+    if path.is_file() and path.stat().st_size == len(data) and filesystem.read_shared(path) == data:
+        path.touch()  # Windows could not replace it while peers keep reading it
+    else:
+        path.parent.mkdir(exist_ok=True)
+        filesystem.replace(temporary, path)
 
 
 def _write_durably(path: Path, data: bytes) -> None:

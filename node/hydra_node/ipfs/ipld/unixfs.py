@@ -20,6 +20,7 @@ from google.protobuf.message import DecodeError
 
 from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError, StorageError, TooLargeError
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.system import file_names
 
 _Field = descriptor_pb2.FieldDescriptorProto
 
@@ -404,7 +405,7 @@ def scan(path: Path) -> list[Path]:
     for each in found:
         mode = (path.stat() if each is path else each.lstat()).st_mode
         if stat.S_ISDIR(mode):
-            found.extend(sorted(each.iterdir()))
+            found.extend(sorted(each.iterdir(), key=str))
         elif not stat.S_ISREG(mode):
             raise StorageError(f"{each} is not a regular file or directory", remedy="move or remove it")
         try:
@@ -438,6 +439,6 @@ def walk_tree(root: Cid, get: Get, target: Path) -> Iterator[tuple[Cid, Path]]:
         for link in read_directory(cid, get(cid), get):
             if len(pending) >= MAX_ENTRIES:
                 raise TooLargeError(f"{root} has too many entries", expected=f"at most {MAX_ENTRIES:,}")
-            if link.name in ("", ".", "..") or Path(link.name).name != link.name or "\0" in link.name:
+            if link.name in ("", ".", "..") or "/" in link.name or "\0" in link.name:
                 raise MalformedNodeError(f"{cid} has an entry named {link.name[:60]!r}", expected="a plain name")
-            pending.append((link.cid, path / link.name))
+            pending.append((link.cid, path / file_names.stored(link.name)))

@@ -20,6 +20,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import NotPinnedError, StorageError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.system import filesystem
 
 GRACE_SECONDS = 600.0  # for blocks that another download has not pinned yet
 CACHED_MODELS = 2  # each has fitted this machine's memory, which bounds their size
@@ -49,7 +50,7 @@ def usage(store: BlockStore) -> int:
     """Return the bytes that count against the quota. Blocking."""
     size = store.usage().size
     for file in (store.directory.parent / "training").rglob("*"):
-        with contextlib.suppress(FileNotFoundError):  # a running job has deleted it
+        with contextlib.suppress(FileNotFoundError, PermissionError):  # a running job is deleting it
             size += file.stat().st_size if file.is_file() else 0
     return size
 
@@ -128,10 +129,8 @@ def discard_job(store: BlockStore, training: Path, job_id: int) -> None:
     folder = training / f"job-{job_id}"
     tags.discard(store, lambda name: name.startswith(f"training/{job_id}/"))
     for path in folder.glob("*"):
-        if path.is_dir():
-            shutil.rmtree(path)
-        elif path.name != "metrics.jsonl":
-            path.unlink()
+        if path.name != "metrics.jsonl":
+            filesystem.discard(path)
 
 
 def _cache_model(store: BlockStore, program: Cid) -> None:

@@ -18,7 +18,6 @@ import logging
 import os
 import random
 import re
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
@@ -50,6 +49,7 @@ from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.head import Head
 from hydra_node.protocol.jobs.pace import max_segment_steps
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
+from hydra_node.system import filesystem
 
 # The files from which a trainer or a validator can return to the certified head, and which it serves to the others.
 
@@ -141,15 +141,15 @@ class Journal:
         """
         states = self.states()
         base = max((step for step in states if step <= head_step), default=0)
-        self._delete(state_file(step) for step in states if step < base and step not in keep)
+        self._prune(state_file(step) for step in states if step < base and step not in keep)
         # The step just before the checkpoint proves its place in the swarm's log.
-        self._delete(step_file(step) for step in self._numbers("step") if step < base - 1)
+        self._prune(step_file(step) for step in self._numbers("step") if step < base - 1)
         if base == max(states, default=0) and state.step >= base + interval:
             self.add_state(state)
 
     def entry(self, name: str) -> Entry:
         """Return a stored step or view. Raises FileNotFoundError or InvalidStepError."""
-        return parse_entry((self.folder / name).read_bytes())
+        return parse_entry(filesystem.read_shared(self.folder / name))
 
     def read_step(self, attempt: int, step: int, known_views: int) -> tuple[list[Entry], Entry]:
         """Return the views after the first `known_views`, and the step that follows them. Raises like `entry`."""
@@ -203,9 +203,14 @@ class Journal:
         names = (name for name in self._names() if name.startswith(f"{kind}-") and FILE_NAME.fullmatch(name))
         return sorted(int(name.rpartition("-")[2]) for name in names)
 
+    def _prune(self, names: Iterable[str]) -> None:
+        """Delete files that only take up space. One that a reader holds open stays until the next checkpoint."""
+        for name in list(names):
+            filesystem.discard(self.folder / name)
+
     def _delete(self, names: Iterable[str]) -> None:
         for name in list(names):
-            (self.folder / name).unlink(missing_ok=True)
+            filesystem.remove(self.folder / name)
 
 
 # Trainers and validators read each other's journals: a status, and ranges of files.
@@ -308,7 +313,7 @@ def _read_range(folder: Path, request: _Request) -> tuple[int, bytes]:
     if not FILE_NAME.fullmatch(request.name):
         return 0, b""
     try:
-        with (folder / request.name).open("rb") as file:
+        with filesystem.open_shared(folder / request.name) as file:
             file.seek(request.offset)
             return os.fstat(file.fileno()).st_size, file.read(RANGE_BYTES)
     except FileNotFoundError:
@@ -504,8 +509,8 @@ class PeerJournals:
             if not has_it(status):
                 raise UnavailableError(f"{peer} no longer has step {step}")
             base = _checkpoint_before(status, step)
-            with tempfile.TemporaryDirectory(dir=journal.folder.parent, prefix="download-") as folder:
-                copy = Journal(Path(folder))
+            with filesystem.scratch_folder("download-", journal.folder.parent) as folder:
+                copy = Journal(folder)
                 if base:
                     await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
                 for each in range(base, step):

@@ -14,6 +14,7 @@ from hydra_node.chain.events.base import Event, JobEvent
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
+from hydra_node.system import terminal
 
 # Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned.
 
@@ -259,5 +260,6 @@ def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
         raise RegistrationError(
             f"an unallocated trainer stake of {client.currency.format(stake)} is too small",
             expected=f"at least {client.currency.format(minimum, 'up')} for job {job_id}",
-            remedy="run: " + client.command(f"stake '{client.currency.format(minimum - staked, 'up')}' --role trainer"),
+            remedy="run: "
+            + client.command(f"stake {terminal.quote(client.currency.format(minimum - staked, 'up'))} --role trainer"),
         )

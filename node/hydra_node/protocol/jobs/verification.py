@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Self
 
 import numpy as np
@@ -37,6 +36,7 @@ from hydra_node.protocol.jobs.segments import (
     fetch_segment,
     read_evidence,
 )
+from hydra_node.system import filesystem
 
 SAVE_SECONDS = 30.0
 SAVE_COST_RATIO = 10  # of the time spent replaying to that spent saving, at least
@@ -144,7 +144,7 @@ class SavedProgress:
             file.writelines(progress.state.buffers())
         for since, step in self._spans():
             if since == progress.since and step < progress.state.step:
-                self._path(since, step).unlink(missing_ok=True)
+                filesystem.discard(self._path(since, step))
 
     def _path(self, since: int, step: int) -> Path:
         return self.folder / f"steps-{since}-{step}"
@@ -246,8 +246,8 @@ async def download_nearest(
         async with asyncio.timeout(POLL_SECONDS):
             await asyncio.gather(*(sources.poll(peer) for peer in validators))
     offered = {step for status in sources.statuses.values() for step in status.states if step in steps}
-    with TemporaryDirectory(dir=folder, prefix="download-") as scratch:
-        journal = Journal(Path(scratch) / "journal")
+    with filesystem.scratch_folder("download-", folder) as scratch:
+        journal = Journal(scratch / "journal")
         for step in sorted(offered, reverse=True):
             digest = await asyncio.to_thread(certified.state_digest, step)
             state = await sources.download_state(job.program, step, digest, journal, threads)

@@ -4,7 +4,6 @@ import asyncio
 import json
 import logging
 import os
-import tempfile
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -53,6 +52,7 @@ from hydra_node.roles.sponsor.recipe import (
     TransformersRecipe,
     decode_recipe,
 )
+from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
 
 MAX_EVALUATED = 10_000
@@ -162,8 +162,8 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
         _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
         return
     files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
-    with tempfile.TemporaryDirectory(prefix=".hydra-", dir=folder) as scratch:
-        tensors = Path(scratch) / WEIGHTS_FILE
+    with filesystem.scratch_folder(".hydra-", folder) as scratch:
+        tensors = scratch / WEIGHTS_FILE
         _save_as_stored(_state(program, parameters), tensors)
         rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
         if is_own:
@@ -225,10 +225,10 @@ def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleReci
 
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
     """Write only the weights, as one safetensors file. Blocking; returns no metrics."""
-    with tempfile.TemporaryDirectory(prefix=".hydra-", dir=file.parent) as folder:
+    with filesystem.scratch_folder(".hydra-", file.parent) as folder:
         program = open_program(ipfs, trained.spec)
-        save_model(program, read_trained(ipfs, trained, program), Path(folder))
-        (Path(folder) / WEIGHTS_FILE).rename(file)
+        save_model(program, read_trained(ipfs, trained, program), folder)
+        filesystem.replace(folder / WEIGHTS_FILE, file)
     return {}
 
 
@@ -252,8 +252,8 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
     data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
     has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
     card = _model_card(trained, read_recipe(program), data_license, metrics, has_8_bits=has_8_bits)
-    (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8")
-    (folder / "README.md").write_text(card, encoding="utf-8")
+    (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8", newline="\n")
+    (folder / "README.md").write_text(card, encoding="utf-8", newline="\n")
     return metrics
 
 

@@ -2,11 +2,9 @@
 
 import math
 import pkgutil
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -36,6 +34,7 @@ from hydra_node.roles.sponsor.options import (
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 from hydra_node.roles.sponsor.splitting import EncodedRow, split_rows
 from hydra_node.roles.sponsor.tasks.base import Preprocessor
+from hydra_node.system import filesystem
 
 PROGRESS_SECONDS = 10.0
 _READ_ROWS = 32
@@ -147,13 +146,15 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
 
 def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
     """Return the files of a `save_pretrained` folder other than the weights, by name."""
-    with tempfile.TemporaryDirectory(prefix="hydra-") as folder:
+    with filesystem.scratch_folder("hydra-") as folder:
         with pretrained.library_errors("save the model's config and processor"):
             model.config.save_pretrained(folder)
             if model.can_generate():
                 model.generation_config.save_pretrained(folder)
             preprocessor.processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
-        return {path.name: path.read_bytes() for path in Path(folder).iterdir()}
+        for file in folder.glob("*.json"):  # the program's CID must not depend on the sponsor's line endings
+            file.write_bytes(file.read_bytes().replace(b"\r\n", b"\n"))
+        return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
 def _encode_rows(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[EncodedRow]:

@@ -2,12 +2,10 @@
 
 import contextlib
 import math
-import tempfile
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from importlib.metadata import version
-from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
@@ -32,7 +30,7 @@ from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.memory_plan import Budget
 from hydra_node.roles.sponsor.options import ANOTHER_MODEL, Note, TrainingOptions, apply_overrides
 from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel, TransformersRecipe
-from hydra_node.system.filesystem import folder_on_disk
+from hydra_node.system import filesystem
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
 BROWSER_OVERHEAD_TOKENS = 64  # a browser downloads the weights and uploads a gradient for every micro-batch
@@ -124,8 +122,7 @@ def store(
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
         note(f"to fit a machine with {options.memory:g} GB ({limit}), trainers {' and '.join(slowdowns)}")
-    with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as name:
-        folder = Path(name)
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         for file_name, content in drafted.files.items():
             (folder / file_name).write_bytes(content)
         (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))

@@ -246,7 +246,7 @@ def _save_processor(files: dict[str, bytes], folder: Path) -> None:
         elif name in _SETTINGS:
             settings = json.loads(data)
             _save_chat_template(settings.pop("chat_template", None), settings, folder)
-            (folder / name).write_text(json.dumps(_harmless(name, settings), indent=2), encoding="utf-8")
+            (folder / name).write_text(json.dumps(_harmless(name, settings), indent=2), encoding="utf-8", newline="\n")
         else:
             _log.warning("the export leaves out the sponsor's file %r", name[:100])
 
@@ -276,10 +276,10 @@ def _save_chat_template(template: Any, settings: dict[str, Any], folder: Path) -
         named = {each["name"]: each["template"] for each in template}
         template = named.get("default")
         if "tool_use" in named:
-            (folder / chat_format.ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8")
+            (folder / chat_format.ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
     if not template:
         return
     tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
-    (folder / "chat_template.jinja").write_text(chat_format.flatten(template, tokens), encoding="utf-8")
-    (folder / chat_format.ORIGINAL_FILE).write_text(template, encoding="utf-8")
+    (folder / "chat_template.jinja").write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
+    (folder / chat_format.ORIGINAL_FILE).write_text(template, encoding="utf-8", newline="\n")
     _log.warning("the exported chat template formats only plain conversations; see %s", chat_format.ORIGINAL_FILE)

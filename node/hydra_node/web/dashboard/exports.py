@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import shutil
 import zipfile
 from enum import StrEnum, auto
 from pathlib import Path
@@ -12,7 +11,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import evaluations
-from hydra_node.system import extras
+from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
 
 log = logging.getLogger(__name__)
@@ -45,7 +44,7 @@ class Exporter:
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])
-        await asyncio.to_thread(shutil.rmtree, self._folder, ignore_errors=True)
+        await asyncio.to_thread(filesystem.discard, self._folder)
 
     def status(self, job: int) -> dict[str, Any]:
         """Return a job's `state`, with the `error` or the `size` and `metrics`."""
@@ -79,7 +78,7 @@ class Exporter:
         from hydra_node.roles.sponsor import export  # imports torch, which would block the event loop for seconds
 
         trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
-        shutil.rmtree(self._folder, ignore_errors=True)
+        filesystem.discard(self._folder)
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
         metrics = export.write_folder(self._ipfs, trained, files)
@@ -87,7 +86,7 @@ class Exporter:
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))
-        shutil.rmtree(files)
+        filesystem.remove(files)
         size = files.with_suffix(".zip").stat().st_size
         release_freed_memory()
         return {"state": _State.READY, "size": size, "metrics": metrics, "warnings": trained.warnings}

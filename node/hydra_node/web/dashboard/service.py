@@ -14,6 +14,7 @@ from hydra_node.client.operation import Operation
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.p2p.host import parse_listen
+from hydra_node.system import terminal
 from hydra_node.web.dashboard.exports import Exporter
 from hydra_node.web.dashboard.server import Dashboard
 from hydra_node.web.dashboard.view import Watcher
@@ -63,7 +64,8 @@ def run_dashboard(
 
 def read_web_password(address: str, file: Path | None) -> str:
     """Return the dashboard password, which may be omitted ("") only on loopback. Raises HydraError."""
-    password = file.read_text(encoding="utf-8").strip() if file else ""
+    content = file.read_bytes() if file else b""
+    password = content.decode(terminal.encoding_of(content)).strip()
     if ipaddress.ip_address(address).is_loopback and file is None:
         return ""
     if len(password) < MIN_PASSWORD_LENGTH:

@@ -16,7 +16,7 @@ from typing import Self
 
 import msgspec
 
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system import filesystem
 
 BASIS_POINTS = 10_000
 PROBATION = 8  # results that a browser returns before a step waits for it
@@ -63,7 +63,7 @@ class LedgerState(msgspec.Struct):
     @classmethod
     def read(cls, path: Path) -> Self:
         """Read a saved ledger. Raises OSError."""
-        return msgspec.msgpack.decode(path.read_bytes(), type=cls)
+        return msgspec.msgpack.decode(filesystem.read_shared(path), type=cls)
 
     def wage(self, samples: int) -> int:
         """Return the wei that the gateway promises for `samples`."""
@@ -113,7 +113,7 @@ class WageLedger:
         """Resume the ledger at `path` with the commission that it promised, or else begin `new`. Raises OSError."""
         state = LedgerState.read(path) if path.exists() else new
         ledger = cls(path, state, certified_samples, check_rate)
-        private_directory(path.parent)
+        filesystem.private_directory(path.parent)
         ledger.save()
         return ledger
 
@@ -163,7 +163,7 @@ class WageLedger:
 
     def save(self) -> None:
         """Durably store the state. Raises OSError."""
-        write_private(self._path, msgspec.msgpack.encode(self.state))
+        filesystem.write_private(self._path, msgspec.msgpack.encode(self.state))
 
     def _account(self, browser: BrowserId) -> BrowserAccount:
         """Return a browser's account, or an empty one that is not kept."""

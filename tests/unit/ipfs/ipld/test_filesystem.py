@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.ipfs.disk import remove
 from hydra_node.ipfs.errors import MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.system.filesystem import remove
 from tests.support.ipfs.files import export_file
 from tests.support.ipfs.known_content import CHUNK, content
 

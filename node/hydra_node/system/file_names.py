@@ -1,0 +1,34 @@
+r"""File names that Windows does not allow.
+
+A name in an archive may be `12:30.jpg`, `what?` or `aux`. Windows would take these for a hidden stream, an error and a
+device, and would leave the folder at a part such as `C:`. So there, the offending characters are stored in Unicode's
+private use area, as Cygwin does: `:` becomes `\uf03a`.
+
+Source: https://learn.microsoft.com/windows/win32/fileio/naming-a-file
+"""
+
+import re
+import sys
+
+_DEVICE = r"(con|conin\$|conout\$|prn|aux|nul|(com|lpt)[0-9¹²³]) *(\.|\Z)"
+# An illegal character, a final dot or space, or the first letter of a device.
+_OFFENDING = re.compile(rf'[\x00-\x1f<>:"\\|?*]|[. ]\Z|\A(?={_DEVICE}).', re.IGNORECASE)
+_PRIVATE_USE = 0xF000
+_ORIGINALS = {_PRIVATE_USE + code: code for code in range(128)}
+
+
+def is_portable(name: str) -> bool:
+    """Return whether every system accepts `name` for a file or folder."""
+    return _OFFENDING.search(name) is None
+
+
+def stored(name: str) -> str:
+    """Return the name under which this system can store one part of a path. `.` and `..` keep their meaning."""
+    if sys.platform != "win32" or name in (".", ".."):
+        return name
+    return _OFFENDING.sub(lambda found: chr(_PRIVATE_USE + ord(found[0])), name)
+
+
+def original(name: str) -> str:
+    """Undo `stored`."""
+    return name.translate(_ORIGINALS) if sys.platform == "win32" else name

@@ -1,0 +1,67 @@
+"""Text that passes between Hydra and the user's shell: standard streams, arguments, commands and hand-made files."""
+
+import codecs
+import io
+import os
+import re
+import shlex
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+_PLAIN_ON_WINDOWS = re.compile(r"[\w+=:./\\-]+")
+
+
+def prepare_streams() -> None:
+    """Make sure that printing cannot fail on a character, or for lack of a console."""
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name)
+        if stream is None:  # pythonw.exe
+            setattr(sys, name, Path(os.devnull).open("w", encoding="utf-8"))  # noqa: SIM115  for the process's life
+        elif isinstance(stream, io.TextIOWrapper):
+            # Windows gives pipes and files a legacy code page, but JSON and logs are read as UTF-8.
+            encoding = "utf-8" if sys.platform == "win32" else stream.encoding
+            stream.reconfigure(encoding=encoding, errors="backslashreplace")
+
+
+def can_prompt() -> bool:
+    """Return whether standard input is a terminal, at which somebody could answer."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        return False
+    if sys.platform == "win32" and isinstance(sys.stdin, io.TextIOWrapper):
+        # NUL also claims to be a terminal, but Python opens it as a plain file.
+        return not isinstance(getattr(sys.stdin.buffer, "raw", None), io.FileIO)
+    return True
+
+
+def arguments() -> list[str]:
+    """Return the program's arguments. On Windows, whose shells leave that to the program, `~/` is expanded.
+
+    Typer would also expand wildcards and variables there, even in a quoted title.
+    """
+    if sys.platform != "win32":
+        return sys.argv[1:]
+    return [str(Path(each).expanduser()) if each.startswith(("~/", "~\\")) else each for each in sys.argv[1:]]
+
+
+def quote(argument: str | Path) -> str:
+    """Return an argument as the user would type it. On Windows, only double quotes suit both cmd and PowerShell."""
+    text = str(argument)
+    if sys.platform != "win32":
+        return shlex.quote(text)
+    if _PLAIN_ON_WINDOWS.fullmatch(text):
+        return text
+    return '"' + text.replace('"', '""') + '"'
+
+
+def shell_command(command: Iterable[str | Path]) -> str:
+    """Return a command line to show to the user. Never pass it to a shell."""
+    return " ".join(map(quote, command))
+
+
+def encoding_of(data: bytes) -> str:
+    """Return the codec for a file that the user made: UTF-8, unless a byte order mark says otherwise.
+
+    Windows PowerShell's `>` writes UTF-16, and some editors put a mark before UTF-8. Both codecs remove the mark.
+    """
+    return "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
