@@ -15,8 +15,8 @@ import json
 import os
 import sys
 import tempfile
-from collections.abc import Iterator
-from dataclasses import asdict, dataclass, field
+import time
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
@@ -30,8 +30,10 @@ from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.planner import POLICIES
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.model import FlatModel, Gradient, Model
 from hydra_node.compute.engine.program import Counts, load_program
+from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
@@ -84,17 +86,6 @@ class Run:
         )
 
 
-@dataclass(frozen=True)
-class ContendedOptions(WorkerOptions):
-    """Simulates background load that takes two thirds of the CPU for four of every sixteen steps."""
-
-    steps: Iterator[int] = field(default_factory=itertools.count)
-
-    def pause_after(self, busy: float) -> float:
-        slower = 3.0 if next(self.steps) % 16 < 4 else 1.0
-        return busy * (slower / self.cpu_limit - 1.0)
-
-
 class RecordingWorkload(TrainingWorkload):
     """Keeps the compute time and overhead of each contribution, in seconds."""
 
@@ -104,6 +95,17 @@ class RecordingWorkload(TrainingWorkload):
         work = await super().contribute(step, ranges)
         self.timings += ((work.telemetry.compute_seconds, work.telemetry.overhead_seconds),)
         return work
+
+
+class ContendedWorkload(RecordingWorkload):
+    """Simulates background load that takes two thirds of the CPU for four of every sixteen steps."""
+
+    def gradient(self, model: Model, samples: SampleSource, step: int) -> Gradient:
+        throttle = Throttle.start(self._options.cpu_limit / 3, model.cpu_seconds)
+        computed = super().gradient(model, samples, step)
+        if step % 16 < 4:
+            time.sleep(throttle.pause_seconds())
+        return computed
 
 
 def write_network(folder: Path) -> tuple[list[Path], Counts]:
@@ -125,9 +127,10 @@ async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, An
             spec = run.spec(number, counts)
             reports: list[StepReport] = []
             contended = run.case == "periodic" and place == TRAINERS - 1
-            throttle = (ContendedOptions if contended else WorkerOptions)(CASES[run.case][place])
+            build = ContendedWorkload if contended else RecordingWorkload
+            throttle = WorkerOptions(CASES[run.case][place])
             program = load_program(spec, files)
-            workload = RecordingWorkload(program, samples, host.peer_id, options=throttle, observer=reports.append)
+            workload = build(FlatModel.of(program), samples, host.peer_id, options=throttle, observer=reports.append)
             with workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
                 members = Options(min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)

@@ -66,7 +66,8 @@ from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import Timing
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.job import final_checkpoint, open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
+from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.system import allocator
 

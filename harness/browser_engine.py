@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from playwright.sync_api import Page, sync_playwright
 
-from hydra_node.compute.engine.program import MicroBatch
+from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.web.gateway.download import Download
 from hydra_node.web.gateway.protocol import encode_micro_batch

@@ -16,7 +16,7 @@ from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import open_program
+from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor.export import read_recipe, save_model
 from hydra_node.roles.sponsor.recipe import TransformersRecipe
 

@@ -19,8 +19,9 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient
 from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.web.gateway import protocol

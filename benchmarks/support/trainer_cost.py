@@ -20,7 +20,7 @@ from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.datasets import importing
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.options import Note, TrainingOptions
 

@@ -26,7 +26,7 @@ from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import open_program
+from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor.export import describe_metrics, read_recipe, save_model
 from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 

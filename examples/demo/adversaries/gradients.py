@@ -8,7 +8,7 @@ import numpy as np
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.contribution import contribution, inner_batches
-from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
+from hydra_node.compute.engine.model import Gradient, Model, empty_trace
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
 
@@ -20,7 +20,7 @@ class StepInputs:
     """The inputs of one step, plus the previous step's averaged gradient and parameters."""
 
     step: int
-    model: FlatModel
+    model: Model
     parameters: Vector
     samples: Samples
     average: Vector
@@ -134,7 +134,7 @@ class Adversary:
         """Return the delay before contributing, in seconds."""
         return SLOW_SECONDS if self.kind == "slow" and step >= self.first else 0.0
 
-    def contribution(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
+    def contribution(self, model: Model, samples: SampleSource, step: int) -> Gradient:
         """Return what to submit for `samples`, given a model that holds the parameters before `step`."""
         parameters = model.vector()
         average = np.zeros_like(parameters) if self._average is None else self._average

@@ -30,6 +30,7 @@ from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
 from hydra_node.client.reference import warn_of_pixel_scale
 from hydra_node.client.requests import JobRequest
 from hydra_node.client.session import Session
+from hydra_node.compute.engine.profiler import TRAINER_RUNTIME_BYTES
 from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
@@ -355,7 +356,7 @@ def _describe_checking(price: Quote) -> str:
 
 def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
-    from hydra_node.compute.engine.profiler import RUNTIME_BYTES, state_bytes  # imports the kernels
+    from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
 
     spec = plan.spec
     needs = price.needs
@@ -383,7 +384,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
-        "memory": f"about {decimal(RUNTIME_BYTES + state_bytes(spec) + plan.working_bytes)} per trainer",
+        "memory": f"about {decimal(TRAINER_RUNTIME_BYTES + state_bytes(spec) + plan.working_bytes)} per trainer",
         "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
         f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
         f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "

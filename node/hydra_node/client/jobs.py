@@ -24,7 +24,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import open_program
+from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor import evaluations
 from hydra_node.system import extras
 

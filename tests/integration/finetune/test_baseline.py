@@ -8,7 +8,7 @@ import pytest
 from harness.offline import offline_ipfs
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 

@@ -12,6 +12,7 @@ from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.engine.metrics import step_metrics
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
@@ -51,7 +52,9 @@ async def main(options: dict[str, Any]) -> None:
         def record(step: CommittedStep, _state: TrainState) -> None:
             journal.add_step(1, (), Entry(step.record, step.commit_proof))
 
-        with TrainingWorkload(program, samples, host.peer_id, options=worker, observer=observe) as workload:
+        with TrainingWorkload(
+            FlatModel.of(program), samples, host.peer_id, options=worker, observer=observe
+        ) as workload:
             workload.on_applied = record
             members = Options(
                 min_members=options["members"], clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0

@@ -58,7 +58,7 @@ class HostileView:
         self._keys = {str(each.peer_id): IdentityKeys(each) for each in MEMBERS[:2]}
         self.leader, _, self.victim = PEERS
         self._loop = self._exit.enter_context(asyncio.Runner())
-        self.workload = self._exit.enter_context(TrainingWorkload(self._program, DATA, self.victim))
+        self.workload = self._exit.enter_context(TrainingWorkload(FlatModel.of(self._program), DATA, self.victim))
         self.workload.swarm = SWARM
         start = TrainState.initial(self._program)
         self.member = Member(

@@ -27,6 +27,7 @@ from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import TrainingWorkload
@@ -122,7 +123,7 @@ class VirtualSwarm:
             peer = str(key.peer_id)
             adversary = cheats.get(peer)
             build = TrainingWorkload if adversary is None else partial(CheatingWorkload, adversary)
-            workload = build(program, data, peer)
+            workload = build(FlatModel.of(program), data, peer)
             self._exit.enter_context(workload)
             workload.swarm = SWARM
             digest = self._loop.run(workload.resume(copy.deepcopy(state)))

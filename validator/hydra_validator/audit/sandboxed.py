@@ -28,12 +28,12 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs import accusations, estimate
-from hydra_node.protocol.jobs.job import TrainingJob, open_program, open_samples
+from hydra_node.protocol.jobs.inputs import StoreAccess, open_program, open_samples
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.journal import Journal, checkpoint_interval
 from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
 from hydra_validator.audit.follower import Follower, RefutedStep
-from hydra_validator.committee.workers import StoreAccess
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
 

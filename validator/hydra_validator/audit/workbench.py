@@ -25,7 +25,8 @@ from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
-from hydra_node.protocol.jobs.job import PROGRAM_EXTRA_BYTES, input_bytes, load_spec, pin_inputs, swarm_id
+from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, StoreAccess, input_bytes
+from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
@@ -35,7 +36,7 @@ from hydra_validator.committee.files import read_chunks
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.committee.retention import input_tag, keep_as
-from hydra_validator.committee.workers import PriorityLock, StoreAccess
+from hydra_validator.committee.workers import PriorityLock
 
 # Whether this validator can audit a training job. All functions may raise UnsuitableJobError.
 

@@ -26,6 +26,7 @@ from hydra_node.protocol.campaigns.keys import Access, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
+from hydra_node.protocol.jobs.inputs import StoreAccess
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag
@@ -44,7 +45,6 @@ from hydra_validator.committee.judge import (
 )
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
-from hydra_validator.committee.workers import StoreAccess
 from hydra_validator.events import CampaignScored, SubmissionRefused, Topic
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of

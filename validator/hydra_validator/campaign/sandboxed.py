@@ -17,9 +17,10 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.jobs.inputs import StoreAccess
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_validator.committee.workers import StoreAccess, Workers
+from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
 

@@ -5,14 +5,12 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, TypeVar
 
 import psutil
 from cachetools import LRUCache
 
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import Host
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 
 LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
@@ -23,20 +21,6 @@ MIN_PAUSE_SECONDS = 15.0
 _REMEMBERED_FAILURES = 10_000
 
 T = TypeVar("T")
-
-
-class StoreAccess(NamedTuple):
-    """How a sandbox reaches the validator's block store."""
-
-    api: str
-    timeout: float
-
-    @classmethod
-    def of(cls, host: Host) -> Self:
-        return cls(host.api, host.ipfs.timeout)
-
-    def connect(self) -> IpfsClient:
-        return IpfsClient(self.api, timeout=self.timeout)
 
 
 class Turns:

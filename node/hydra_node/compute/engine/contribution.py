@@ -12,7 +12,7 @@ import numpy as np
 
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.model import FlatModel, Gradient, empty_trace
+from hydra_node.compute.engine.model import Gradient, Model, empty_trace
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import canonicalize, norm
 from hydra_node.compute.spec import TrainingSpec
@@ -32,7 +32,7 @@ def inner_batches(spec: TrainingSpec, count: int) -> list[Indices]:
 
 
 def contribution(
-    model: FlatModel, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient] | None = None
+    model: Model, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient] | None = None
 ) -> Gradient:
     """Return what a trainer contributes, before quantization: the gradient or, with DiLoCo, the pseudo-gradient.
 
@@ -59,7 +59,7 @@ def contribution(
 
 @np.errstate(all="ignore")
 def _pseudo_gradient(
-    model: FlatModel, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient]
+    model: Model, samples: SampleSource, step: int, gradient: Callable[[Samples], Gradient]
 ) -> Gradient:
     """Take the inner steps of one outer `step`, and return how far they moved the parameters, negated."""
     spec = model.program.spec

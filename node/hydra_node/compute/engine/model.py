@@ -1,5 +1,7 @@
 """Exact gradients of a job's program, on a flat float32 parameter vector."""
 
+import time
+from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from typing import NamedTuple, Self
 
@@ -8,7 +10,8 @@ from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
+from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import devices, execution
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array
@@ -47,8 +50,8 @@ class Score(NamedTuple):
     targets: float
 
 
-class FlatModel:
-    """Runs a program at the weights in one flat vector. Create it with `of`. Not thread-safe.
+class Model(ABC):
+    """Computes a program's gradients at the weights in one flat vector, here or in a sandbox. Not thread-safe.
 
     Attributes:
         program: The job's program.
@@ -57,11 +60,49 @@ class FlatModel:
         threads: The CPU threads that a computation uses. Like the device, it never changes a result.
     """
 
-    def __init__(self, program: Program, parameters: Vector, executor: execution.Executor, threads: int) -> None:
+    def __init__(self, program: ProgramLayout, parameters: Vector, threads: int) -> None:
         self.program = program
         self.parameters = parameters
         self.size = len(parameters)
         self.threads = threads
+
+    @property
+    @abstractmethod
+    def device(self) -> str:
+        """Where the graphs run at present."""
+
+    @abstractmethod
+    def gradient(self, samples: Samples) -> Gradient:
+        """Return the gradient of the mean loss in a new vector; zero if `samples` is empty."""
+
+    @abstractmethod
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        """Return one micro-batch's term of `gradient`. `add_gradients` combines such terms to the same bits."""
+
+    def vector(self) -> Vector:
+        """Return a copy of the trainable parameters."""
+        return self.parameters.copy()
+
+    def load(self, parameters: Vector) -> None:
+        """Replace the trainable parameters. Raises HydraError unless they have the shape (size,)."""
+        if parameters.shape != (self.size,):
+            raise HydraError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
+        self.parameters[:] = parameters
+
+    def cpu_seconds(self) -> float:
+        """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
+        if self.threads == 1:
+            return time.thread_time()
+        return time.process_time() / self.threads  # the calling thread's own clock would miss its helpers
+
+
+class FlatModel(Model):
+    """Runs a program in this process. Create it with `of`."""
+
+    program: Program
+
+    def __init__(self, program: Program, parameters: Vector, executor: execution.Executor, threads: int) -> None:
+        super().__init__(program, parameters, threads)
         self._executor = executor
         self._state = program.unflatten(parameters, "state/")
 
@@ -78,31 +119,17 @@ class FlatModel:
             SelfTestError: This machine's arithmetic is wrong.
             HydraError: The weights do not match the graphs.
         """
-        cache_weights = program.manifest.cache_weights
-        executor = devices.tested_executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
+        executor = load_executor(program, device, threads)
         return cls(program, program.read_parameters(), executor, threads)
 
     @property
     def device(self) -> str:
-        """Where the graphs run at present."""
         return self._executor.device
 
-    def vector(self) -> Vector:
-        """Return a copy of the trainable parameters."""
-        return self.parameters.copy()
-
-    def load(self, parameters: Vector) -> None:
-        """Replace the trainable parameters. Raises HydraError unless they have the shape (size,)."""
-        if parameters.shape != (self.size,):
-            raise HydraError(f"the parameter vector has shape {parameters.shape}", expected=f"({self.size},)")
-        self.parameters[:] = parameters
-
     def gradient(self, samples: Samples) -> Gradient:
-        """Return the gradient of the mean loss in a new vector; zero if `samples` is empty."""
         return self._accumulate(self.program.micro_batches(samples))
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
-        """Return one micro-batch's term of `gradient`. `add_gradients` combines such terms to the same bits."""
         return self._accumulate([batch])
 
     def inputs(self, batch: MicroBatch) -> dict[str, Array]:
@@ -131,6 +158,12 @@ class FlatModel:
         return Gradient(vector, float(totals["loss"]), totals["trace"])
 
 
+def load_executor(program: Program, device: str, threads: int) -> execution.Executor:
+    """Return a tested executor that holds a program's frozen weights. See `FlatModel.of`."""
+    cache_weights = program.manifest.cache_weights
+    return devices.tested_executor(program.read_frozen(), device, threads, cache_weights=cache_weights)
+
+
 def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
     """Add the results of `FlatModel.micro_gradient`, which must come in the order of `Program.micro_batches`."""
     vector = np.zeros(size, np.float32)
@@ -146,7 +179,7 @@ def add_gradients(size: int, terms: Iterable[Gradient]) -> Gradient:
     return Gradient(vector, float(loss), trace)
 
 
-def first_gradient(model: FlatModel, samples: SampleSource) -> str:
+def first_gradient(model: Model, samples: SampleSource) -> str:
     """Return the digest that a spec states as `first_gradient`, given the initial weights and the training split.
 
     It is the BLAKE3 hash, in hexadecimal, of the gradient of the first micro-batch of the job's first samples.
@@ -156,7 +189,7 @@ def first_gradient(model: FlatModel, samples: SampleSource) -> str:
     return blake3(raw(model.gradient(program.first_micro_batch(batch)).vector)).hexdigest()
 
 
-def check_first_gradient(model: FlatModel, samples: SampleSource) -> None:
+def check_first_gradient(model: Model, samples: SampleSource) -> None:
     """Raise GradientMismatchError unless `first_gradient` gives the digest in the spec."""
     computed = first_gradient(model, samples)
     expected = model.program.spec.first_gradient

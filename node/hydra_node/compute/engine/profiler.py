@@ -12,8 +12,9 @@ from numpy.typing import NDArray
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.manifest import cut
-from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.execution import memory_bytes
 from hydra_node.compute.exact.graph import Graph
@@ -26,11 +27,12 @@ MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
 COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
 # Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
-# and 2 for temporaries that the allocator retains
-VECTORS = 12
+# the sandbox's weights and gradient 2, and 2 for temporaries that the allocator retains
+VECTORS = 14
 LOCAL_VECTORS = 4  # that local steps add: the initial weights, their change and the inner optimizer's state
 NODE_BYTES = 1000  # of a parsed graph, with what planning it leaves behind
-RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels
+RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels, in one process
+TRAINER_RUNTIME_BYTES = 450_000_000  # resident in a trainer and its sandbox together, with all their libraries
 
 
 class InsufficientMemoryError(HydraError):
@@ -50,8 +52,8 @@ def vector_bytes(parameters: int, vectors: int = VECTORS) -> int:
 
 
 def batch_bytes(samples: int, sample_bytes: int) -> int:
-    """Return the memory of a batch. Collating copies the samples out of their rows."""
-    return 2 * samples * sample_bytes
+    """Return the memory of a batch. Collating copies the samples out of their rows, and so does leaving the sandbox."""
+    return 3 * samples * sample_bytes
 
 
 def executor_bytes(graphs: Sequence[Graph], encodings: Mapping[str, Encoding], cache_weights: bool) -> int:
@@ -105,17 +107,22 @@ def build_model_within_memory(
     return FlatModel.of(program, device, threads)
 
 
-def measure(model: FlatModel, samples: SampleSource) -> float:
+def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> float:
     """Return the model's throughput in samples per second. Blocks for half a second or a few micro-batches.
 
     It is lowered if other batches than the timed one could select graphs that take far more work than they state.
+
+    Args:
+        model: Runs the job's program.
+        samples: The job's training split.
+        cpu_limit: The fraction of the time that the model will be allowed to compute.
     """
     spec = model.program.spec
     largest = spec.global_batch
     overhead = 0.0
     if spec.local:
         largest = _typical_inner_batch(spec)
-        overhead = _inner_step_seconds(model) / largest
+        overhead = _inner_step_seconds(model) / cpu_limit / largest
 
     model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
     order = Sampler(spec.seed, len(samples))
@@ -126,25 +133,27 @@ def measure(model: FlatModel, samples: SampleSource) -> float:
         positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
         batch = samples.draw(order, [(position, position + 1) for position in positions])
         started = time.perf_counter()
+        cpu_started = model.cpu_seconds()
         model.gradient(batch)
-        busy = time.perf_counter() - started
+        throttled = (model.cpu_seconds() - cpu_started) / cpu_limit
+        busy = max(time.perf_counter() - started, throttled)
         if busy >= MEASURE_SECONDS / 2 or count >= largest:
             busy *= max(1.0, _hidden_work(model.program, batch) / COST_TOLERANCE)
             return 1 / max(busy / count + overhead, 1e-9)
         count = min(2 * count, largest)
 
 
-def _hidden_work(program: Program, batch: Samples) -> float:
+def _hidden_work(program: ProgramLayout, batch: Samples) -> float:
     """Return how many times the operations of `batch` the sponsor could hide in another batch of equal stated cost."""
-    selected = [bucket for bucket, _ in cut(program.manifest.buckets, np.sort(batch.lengths_or_zeros()))]
+    selected = program.buckets_of(batch)
     cost = sum(bucket.cost for bucket in selected)
-    operations = sum(program.graphs[bucket.length].gradient.operations for bucket in selected)
+    operations = sum(program.gradient_operations(bucket.length) for bucket in selected)
     return _highest_rate(program) * cost / operations
 
 
-def _highest_rate(program: Program) -> float:
+def _highest_rate(program: ProgramLayout) -> float:
     """Return the operations for each unit of stated cost, in the bucket that understates its cost most."""
-    return max(program.graphs[bucket.length].gradient.operations / bucket.cost for bucket in program.manifest.buckets)
+    return max(program.gradient_operations(bucket.length) / bucket.cost for bucket in program.manifest.buckets)
 
 
 def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
@@ -189,7 +198,7 @@ def _typical_inner_batch(spec: TrainingSpec) -> int:
     return math.ceil(spec.global_batch / (trainers * spec.inner_steps))
 
 
-def _inner_step_seconds(model: FlatModel) -> float:
+def _inner_step_seconds(model: Model) -> float:
     """Return the time of a local step apart from its gradient. With Muon or small batches, it can dominate."""
     optimizer = build_inner(model.program.spec, model.program.hidden_matrices(), model.threads)
     update = partial(optimizer.update, 0, model.vector(), model.parameters)  # any gradient takes as long

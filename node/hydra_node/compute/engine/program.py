@@ -4,7 +4,7 @@ A program is a folder of data that the sponsor traced (see docs/reference/traini
 `load_program` checks it against the spec, so running it costs at most its counted operations and memory.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -16,21 +16,20 @@ from hydra_node.compute.data.feeds import Feed, collate
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.manifest import (
     FROZEN_PREFIX,
     MANIFEST_FILE,
     TRAINABLE_PREFIX,
     Bucket,
     ProgramManifest,
-    cut,
     evaluation_file,
     gradient_file,
 )
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
 from hydra_node.compute.exact.weights import Encoding, Frozen
-from hydra_node.compute.optim.muon import Matrix
-from hydra_node.compute.optim.optimizers import Vector, unflatten
+from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import MuonSpec, TrainingSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
@@ -70,20 +69,6 @@ class Graphs(NamedTuple):
     evaluation: Graph
 
 
-class MicroBatch(NamedTuple):
-    """The samples of one run of a graph.
-
-    Attributes:
-        bucket: The length of its bucket, which selects the graphs.
-        inputs: "batch/<name>" for each feed, "weight" and "key", each with one row per slot of the micro-batch.
-        samples: The number of leading rows that hold real samples. The others have a weight of zero.
-    """
-
-    bucket: int
-    inputs: dict[str, Array]
-    samples: int
-
-
 class Counts(NamedTuple):
     """The fields of a spec that state the size of its program."""
 
@@ -93,39 +78,19 @@ class Counts(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Program:
+class Program(ProgramLayout):
     """A validated program, as returned by `load_program`. Weights stay in its files until they are asked for.
 
     Attributes:
-        spec: The job's spec.
-        manifest: The contents of `program.json`.
         graphs: The graphs of each bucket, by its length.
         files: All files of the folder, by name.
     """
 
-    spec: TrainingSpec
-    manifest: ProgramManifest
     graphs: Mapping[int, Graphs]
     files: Mapping[str, ProgramFile]
 
-    def shapes(self) -> dict[str, tuple[int, ...]]:
-        """Return the shape of each trainable parameter, in the order of the flat vector."""
-        return {parameter.name: parameter.shape for parameter in self.manifest.parameters}
-
-    def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
-        """Return a view of each parameter's part of a flat vector, named `prefix` + the parameter's name."""
-        return unflatten(vector, self.shapes(), prefix)
-
-    def hidden_matrices(self) -> list[Matrix]:
-        """Return where the weights of the hidden layers lie in the flat vector, for Muon."""
-        matrices = []
-        start = 0
-        for parameter in self.manifest.parameters:
-            if parameter.hidden:
-                rows = parameter.shape[0]
-                matrices.append(Matrix(start, rows, parameter.size // rows))
-            start += parameter.size
-        return matrices
+    def gradient_operations(self, bucket: int) -> int:
+        return self.graphs[bucket].gradient.operations
 
     def largest_shard_bytes(self) -> int:
         """Return the size of the largest file of weights. Each is read into memory as a whole."""
@@ -138,7 +103,6 @@ class Program:
         return sorted(self.files.keys() - {MANIFEST_FILE, *graphs, *(shard.name for shard in shards)})
 
     def read_parameters(self) -> Vector:
-        """Read the initial trainable weights into a new flat vector. Raises HydraError."""
         vector = np.empty(self.spec.parameters, np.float32)
         missing = self.unflatten(vector, "state/")
         for shard in self._shards(TRAINABLE_PREFIX):
@@ -158,42 +122,6 @@ class Program:
     def collate(self, columns: Sequence[Column], rows: Sequence[Row]) -> Samples:
         """Convert rows of the job's dataset to a batch. Raises InvalidSamplesError unless they match the manifest."""
         return collate(self.manifest.feeds, self.manifest.max_length, columns, rows)
-
-    def micro_batches(self, samples: Samples) -> Iterator[MicroBatch]:
-        """Cut samples into micro-batches, in the order in which their gradients are added.
-
-        Samples are sorted by length and `cut` into the cheapest buckets. The weights make the sum over all
-        micro-batches the mean loss per target.
-        """
-        lengths = samples.lengths_or_zeros()
-        order = np.argsort(lengths, kind="stable")
-        for bucket, part in cut(self.manifest.buckets, lengths[order]):
-            chosen = order[part]
-            slots = np.full(bucket.rows, chosen[0])
-            slots[: len(chosen)] = chosen
-            weights = np.zeros(bucket.rows, np.float32)
-            weights[: len(chosen)] = 1 / (len(samples) * self.manifest.targets_per_sample)
-            inputs = self._inputs(samples.take(slots), bucket.length)
-            yield MicroBatch(bucket.length, inputs | {"weight": weights}, len(chosen))
-
-    def first_micro_batch(self, samples: Samples) -> Samples:
-        """Return the samples that come first in `micro_batches`, whose gradient takes one run of one graph."""
-        lengths = samples.lengths_or_zeros()
-        order = np.argsort(lengths, kind="stable")
-        _, part = next(cut(self.manifest.buckets, lengths[order]))
-        return samples.take(order[part])
-
-    def _inputs(self, samples: Samples, length: int) -> dict[str, Array]:
-        """Return the samples' keys and tensors, with sequences padded to `length`."""
-        inputs: dict[str, Array] = {"key": np.zeros(len(samples), np.int32)}
-        if samples.keys is not None:
-            inputs["key"] = samples.keys.astype(np.uint32).view(np.int32)
-        for feed in self.manifest.feeds:
-            tensor = samples.tensors[feed.name]
-            if feed.is_sequence:
-                tensor = feed.pad(tensor, length)
-            inputs[f"batch/{feed.name}"] = np.ascontiguousarray(tensor)
-        return inputs
 
     def _shards(self, *prefixes: str) -> list[ProgramFile]:
         return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]

@@ -9,8 +9,8 @@ from blake3 import blake3
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.data.sampler_state import SamplerState
-from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.layout import ProgramLayout
+from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, Vector, canonicalize
@@ -36,13 +36,13 @@ class TrainState:
     sampler_state: SamplerState
 
     @classmethod
-    def start(cls, spec: TrainingSpec, model: FlatModel) -> Self:
+    def start(cls, spec: TrainingSpec, model: Model) -> Self:
         """Return the initial state, given a newly built `model`."""
         optimizer = optimizers.build(spec, model.program.hidden_matrices(), model.threads)
         return cls(0, model.vector(), optimizer, SamplerState())
 
     @classmethod
-    def initial(cls, program: Program, threads: int = 1) -> Self:
+    def initial(cls, program: ProgramLayout, threads: int = 1) -> Self:
         """Return the initial state, reading the weights from the program's files."""
         optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)
         return cls(0, program.read_parameters(), optimizer, SamplerState())
@@ -71,7 +71,7 @@ class TrainState:
         return buffers(self._vectors(), {_HEADER: self._header().decode()})
 
     @classmethod
-    def from_bytes(cls, program: Program, data: bytes | memoryview, threads: int = 1) -> Self:
+    def from_bytes(cls, program: ProgramLayout, data: bytes | memoryview, threads: int = 1) -> Self:
         """Deserialize the output of `to_bytes` and validate it against the program. The result may alias `data`."""
         size = program.spec.parameters
         optimizer = optimizers.build(program.spec, program.hidden_matrices(), threads)

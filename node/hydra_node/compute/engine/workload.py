@@ -21,11 +21,10 @@ from hydra_node.compute.data.sampler_state import InvalidPlanError, length
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.attachments import attachment
 from hydra_node.compute.engine.contribution import contribution, inner_batches, local_batch
-from hydra_node.compute.engine.model import FlatModel, Gradient
-from hydra_node.compute.engine.profiler import build_model_within_memory
-from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.shares import Planner, SamplerPlanValidator
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
@@ -36,7 +35,7 @@ _T = TypeVar("_T")
 
 
 class Timing(NamedTuple):
-    """A computation's start and end in Unix time, and its CPU seconds per thread, which exclude other load."""
+    """A computation's start and end in Unix time, and its CPU seconds per thread, without pauses and other load."""
 
     started: float
     ended: float
@@ -64,7 +63,7 @@ class StepReport:
     timing: Timing | None
 
 
-RemoteGradient = Callable[[int, FlatModel, Samples], Gradient]
+RemoteGradient = Callable[[int, Model, Samples], Gradient]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,9 +71,9 @@ class WorkerOptions:
     """Resource limits and device of a worker.
 
     Attributes:
-        cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by sleeping after each computation.
+        cpu_limit: Fraction of each thread's core to use, in (0, 1]; enforced by pausing between micro-batches.
         device: Where gradients are computed: "cpu", "auto" or "opencl:N".
-        memory_limit: Maximum resident memory of the process in bytes; a job that needs more is refused.
+        memory_limit: Maximum resident memory in bytes, including the sandbox; a larger job is refused.
         threads: CPU threads that compute gradients and optimizer steps.
         remote: Computes a step's gradient with the help of other devices, given the step, the model and the samples.
     """
@@ -91,19 +90,9 @@ class WorkerOptions:
         if self.threads < 1:
             raise HydraError(f"invalid number of threads {self.threads}", expected="at least 1")
 
-    def cpu_seconds(self) -> float:
-        """Read a clock that counts the CPU time of the calling thread's computations, divided by `threads`."""
-        if self.threads == 1:
-            return time.thread_time()
-        return time.process_time() / self.threads  # the calling thread's own clock would miss its helpers
-
-    def pause_after(self, busy: float) -> float:
-        """Return the seconds to sleep after `busy` seconds of computation."""
-        return busy * (1.0 / self.cpu_limit - 1.0)
-
 
 class TrainingWorkload:
-    """`Workload` that trains a program on `samples`. Use it as a context manager, since it owns a worker thread.
+    """`Workload` that trains a new `model` on `samples`. It is a context manager, since it owns a worker thread.
 
     Gradients and optimizer steps run in that thread, to keep the event loop responsive. `observer` receives a report
     of each committed step on the event loop, so it must not block.
@@ -117,25 +106,24 @@ class TrainingWorkload:
 
     def __init__(
         self,
-        program: Program,
+        model: Model,
         samples: SampleSource,
         me: str,
         *,
         options: WorkerOptions | None = None,
         observer: Callable[[StepReport], None] = lambda _report: None,
     ) -> None:
+        program = model.program
         self.spec = spec = program.spec
         self._format = vector_format(spec)
         self._samples = samples
         self._me = me
         self._options = options or WorkerOptions()
-        self._closed = False
+        self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
         self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity * spec.inner_steps)
-        self._model = build_model_within_memory(
-            program, self._options.device, self._options.memory_limit, threads=self._options.threads
-        )
+        self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""
         self.omitted = 0
@@ -152,7 +140,7 @@ class TrainingWorkload:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._closed = True
+        self._closed.set()
         self._thread.shutdown(wait=True, cancel_futures=True)
 
     @property
@@ -182,7 +170,6 @@ class TrainingWorkload:
         count = length(ranges)
         computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
-            await asyncio.sleep(self._options.pause_after(timing.cpu))
             self._loss = computed.loss
             self._timing = timing
 
@@ -190,20 +177,15 @@ class TrainingWorkload:
         telemetry = self._telemetry(count, self._contributed_at - started, timing)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
-    def gradient(self, model: FlatModel, samples: SampleSource, step: int) -> Gradient:
+    def gradient(self, model: Model, samples: SampleSource, step: int) -> Gradient:
         """Compute the contribution of a local batch in the worker thread. `model` holds the parameters before `step`.
 
         A subclass may compute it elsewhere, but validators slash any result that differs in one bit.
         """
         remote = self._options.remote
-        # Closing must wait neither for a long gradient nor for other devices. An optimizer's step is never cut short.
-        previous = cancellation_check.set(self._require_open)
-        try:
-            if remote is None:
-                return contribution(model, samples, step)
-            return contribution(model, samples, step, partial(remote, step, model))
-        finally:
-            cancellation_check.reset(previous)
+        if remote is None:
+            return contribution(model, samples, step)
+        return contribution(model, samples, step, partial(remote, step, model))
 
     def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
@@ -274,27 +256,35 @@ class TrainingWorkload:
         times = []
         for _ in range(3):
             # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
-            started = self._options.cpu_seconds()
+            started = self._model.cpu_seconds()
             self._model.load(self.training.parameters)
             computed = contribution(self._model, samples, 0, lambda _: self._model.gradient(no_samples))
             quantize(computed.vector, self._format.codec, 0)
-            times.append(self._options.cpu_seconds() - started)
+            times.append(self._model.cpu_seconds() - started)
         self._overhead_seconds = min(times)
 
     def _compute(self, ranges: Ranges) -> tuple[Gradient, Timing]:
         step = self.training.step
-        options = self._options
+        model = self._model
         started = time.time()
-        cpu_started = options.cpu_seconds()
+        cpu_started = model.cpu_seconds()
+        pause = partial(self._pause, Throttle.start(self._options.cpu_limit, model.cpu_seconds))
 
         samples = local_batch(self.spec, self._samples, self._sampler, ranges)
-        self._model.load(self.training.parameters)
-        computed = self.gradient(self._model, samples, step)
+        model.load(self.training.parameters)
+        # Closing must wait neither for a long gradient nor for other devices. Applying a step is never cut short.
+        previous = cancellation_check.set(pause)
+        try:
+            computed = self.gradient(model, samples, step)
+        finally:
+            cancellation_check.reset(previous)
         quantized = quantize(computed.vector, self._format.codec, rounding_key(step, ranges))
-        return computed._replace(vector=quantized), Timing(started, time.time(), options.cpu_seconds() - cpu_started)
+        if ranges:
+            pause()
+        return computed._replace(vector=quantized), Timing(started, time.time(), model.cpu_seconds() - cpu_started)
 
-    def _require_open(self) -> None:
-        if self._closed:
+    def _pause(self, throttle: Throttle) -> None:
+        if self._closed.wait(throttle.pause_seconds()):
             raise CancelledError
 
     def _apply(self, committed: CommittedStep) -> bytes:

@@ -8,6 +8,7 @@ import functools
 import importlib
 import logging
 import re
+import time
 import timeit
 import weakref
 from collections.abc import Callable, Mapping
@@ -29,6 +30,7 @@ logger = logging.getLogger(__name__)
 AUTO = "auto"
 """The device name that selects the fastest OpenCL device, if it runs the model faster than the CPU."""
 _BENCHMARK_LENGTH = 1024
+_BENCHMARK_SECONDS = 0.04  # Windows counts CPU time in ticks of 16 ms
 
 _caught: set[str] = set()
 """The devices that have given a wrong bit for a model. This process does not use them again."""
@@ -193,15 +195,20 @@ def survey() -> list[Verdict]:
 
 
 @functools.cache
-def speed(device: str) -> float:
-    """Return the multiply-adds per second in a product of two matrices of 1,024 x 1,024. The CPU uses one thread."""
+def speed(device: str, clock: Callable[[], float] = time.perf_counter) -> float:
+    """Return the multiply-adds per second of `clock` in a product of 1,024 x 1,024 matrices. A CPU uses one thread."""
     builder = Builder()
     shape = (1, _BENCHMARK_LENGTH, _BENCHMARK_LENGTH)
     matrix = builder.input("matrix", ValueKind.FLOAT, shape)
     graph = builder.finish({"result": matmul(matrix, matrix).sum([2])})
     timed = executor({"matrix": np.ones(shape, np.float32)}, device, cache_weights=False)
-    fastest = min(_seconds(timed, graph, {}) for _ in range(2))  # the first run compiles
-    return _BENCHMARK_LENGTH**3 / fastest
+    timed.run(graph, {})  # the first run compiles
+    runs = 0
+    started = clock()
+    while clock() - started < _BENCHMARK_SECONDS:
+        timed.run(graph, {})
+        runs += 1
+    return runs * _BENCHMARK_LENGTH**3 / (clock() - started)
 
 
 def _drivers() -> ModuleType:

@@ -19,7 +19,7 @@ REFERENCE = "reference"
 cancellation_check = ContextVar[Callable[[], object]]("cancellation_check", default=lambda: None)
 """Called before each run of a graph in this thread, and on the CPU about once a second during a long one.
 
-It may raise `concurrent.futures.CancelledError`, which leaves the totals partly added to.
+It may pause, or raise `concurrent.futures.CancelledError`, which leaves the totals partly added to.
 """
 
 

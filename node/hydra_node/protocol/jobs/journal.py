@@ -36,7 +36,7 @@ from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import InvalidPlanError
-from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError
@@ -167,7 +167,7 @@ class Journal:
             return []
         return [*views, Entry(last.record, last.commit_proof)]
 
-    def rebuild(self, program: Program, step: int, digest: bytes, threads: int = 1) -> TrainState | None:
+    def rebuild(self, program: ProgramLayout, step: int, digest: bytes, threads: int = 1) -> TrainState | None:
         """Return the state after `step` steps, or None unless this journal leads to one with that `digest`."""
         if step == 0:
             return TrainState.initial(program, threads)
@@ -182,13 +182,13 @@ class Journal:
             return None
         return state if state.digest() == digest else None
 
-    def _load(self, program: Program, step: int, threads: int) -> TrainState:
+    def _load(self, program: ProgramLayout, step: int, threads: int) -> TrainState:
         if step == 0:
             return TrainState.initial(program, threads)
         data = np.fromfile(self.folder / state_file(step), np.uint8).data
         return TrainState.from_bytes(program, data, threads)
 
-    def _apply_next(self, state: TrainState, program: Program) -> None:
+    def _apply_next(self, state: TrainState, program: ProgramLayout) -> None:
         entry = self.entry(step_file(state.step))
         record = entry.record
         if not isinstance(record, StepRecord) or len(entry.result) != 4 * program.spec.parameters:
@@ -475,7 +475,7 @@ class PeerJournals:
         return memoryview(data)
 
     async def download_state(
-        self, program: Program, step: int, digest: bytes, journal: Journal, threads: int = 1
+        self, program: ProgramLayout, step: int, digest: bytes, journal: Journal, threads: int = 1
     ) -> TrainState | None:
         """Fetch the state with `digest` after `step` steps, and save it in `journal`. None if no peer delivers it."""
 

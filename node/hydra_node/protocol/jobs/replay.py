@@ -18,7 +18,7 @@ from hydra_node.compute.data.sampler_state import InvalidPlanError, SamplerState
 from hydra_node.compute.data.samples import InvalidSamplesError, SampleSource
 from hydra_node.compute.engine.attachments import attachment
 from hydra_node.compute.engine.contribution import contribution, local_batch
-from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm
 from hydra_node.compute.spec import TrainingSpec
@@ -49,7 +49,7 @@ class Verdict:
     result: Vector | None = None
 
 
-def replay(model: FlatModel, samples: SampleSource, state: TrainState, step: SignedStep) -> Verdict:
+def replay(model: Model, samples: SampleSource, state: TrainState, step: SignedStep) -> Verdict:
     """Recompute a step. Contributions are judged first, and the owners' sums only if all of them are true.
 
     Args:
@@ -68,7 +68,7 @@ def replay(model: FlatModel, samples: SampleSource, state: TrainState, step: Sig
 
 
 def replay_in_parts(
-    model: FlatModel, samples: SampleSource, state: TrainState, step: SignedStep
+    model: Model, samples: SampleSource, state: TrainState, step: SignedStep
 ) -> Iterator[Verdict | None]:
     """Like `replay`, but yield None after each contribution, so that other work can use the model in between."""
     spec = model.program.spec
@@ -96,7 +96,7 @@ def replay_in_parts(
 
 
 def replay_contribution(
-    model: FlatModel, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
+    model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str
 ) -> Verdict:
     """Recompute only what `peer` contributed to a checked step. `replay` convicts whomever this does."""
     computed = _recompute(model, samples, state, record, peer)
@@ -120,7 +120,7 @@ def sampler_after(spec: TrainingSpec, state: TrainState, record: StepRecord) -> 
         raise InvalidStepError(f"step {record.step} has an invalid plan: {error.what}") from error
 
 
-def _recompute(model: FlatModel, samples: SampleSource, state: TrainState, record: StepRecord, peer: str) -> Gradient:
+def _recompute(model: Model, samples: SampleSource, state: TrainState, record: StepRecord, peer: str) -> Gradient:
     """Return the quantized contribution that `peer` should have signed."""
     spec = model.program.spec
     ranges = record.ranges[peer]

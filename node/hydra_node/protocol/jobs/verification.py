@@ -18,7 +18,7 @@ import numpy as np
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.evaluate import read_checkpoint
-from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -156,7 +156,7 @@ class SavedProgress:
 
 async def verify(
     certified: CertifiedJob,
-    model: FlatModel,
+    model: Model,
     progress: Progress,
     stop: int,
     *,
@@ -203,7 +203,7 @@ async def verify(
 
 
 def _replay_next(
-    certified: CertifiedJob, model: FlatModel, state: TrainState, steps: Iterator[SignedStep]
+    certified: CertifiedJob, model: Model, state: TrainState, steps: Iterator[SignedStep]
 ) -> FalseStep | None:
     """Replay the next step, and apply it to `state` unless it is false."""
     step = next(steps)

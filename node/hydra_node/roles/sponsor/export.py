@@ -29,14 +29,8 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import (
-    audit_warnings,
-    checkpoint_limit,
-    load_spec,
-    open_program,
-    open_samples,
-    pin_model,
-)
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
+from hydra_node.protocol.jobs.job import audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
     ADAPTER_FOLDER,

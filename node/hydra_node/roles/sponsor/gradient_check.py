@@ -16,9 +16,10 @@ import torch
 from hydra_node.compute.data.sampler import Indices, Sampler
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.program import MicroBatch, Program
+from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.exact.weights import Frozen

@@ -22,7 +22,8 @@ from hydra_node.datasets import sharded
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.job import input_bytes, open_program, open_samples, pin_inputs
+from hydra_node.protocol.jobs.inputs import input_bytes, open_program, open_samples
+from hydra_node.protocol.jobs.job import pin_inputs
 from hydra_node.roles.sponsor import buckets, networks, packaging
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.gradient_check import GradientCheck, affordable_tokens, check_gradient

@@ -30,7 +30,8 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import disk, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.job import TrainingJob, input_bytes, load, load_spec, pin
+from hydra_node.protocol.jobs.inputs import input_bytes
+from hydra_node.protocol.jobs.job import TrainingJob, load, load_spec, pin
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions

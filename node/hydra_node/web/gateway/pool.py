@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.model import FlatModel, Gradient, add_gradients
-from hydra_node.compute.engine.program import MicroBatch
+from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.model import Gradient, Model, add_gradients
 from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
@@ -74,7 +74,7 @@ class _Delegation:
 class _Step:
     """A gradient in progress. The gateway takes micro-batches from the front of `unassigned`, browsers from its end."""
 
-    model: FlatModel
+    model: Model
     parameters: Vector
     unassigned: deque[MicroBatch]
     delegated: deque[_Delegation] = field(default_factory=deque)  # in the job's order
@@ -117,7 +117,7 @@ class BrowserPool:
         browser.result = result
         self._news.set()
 
-    def gradient(self, step: int, model: FlatModel, samples: Samples) -> Gradient:
+    def gradient(self, step: int, model: Model, samples: Samples) -> Gradient:
         """Return `model.gradient(samples)`, to the bit unless a browser's lie escapes the checks.
 
         The calls of one step, of which there is one for each local step, wait at most `browser_wait` for browsers.

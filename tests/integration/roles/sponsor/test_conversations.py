@@ -16,7 +16,7 @@ from hydra_node.datasets import exporting, features, importing, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import export, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model

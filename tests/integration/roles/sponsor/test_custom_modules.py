@@ -14,7 +14,7 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import custom, export, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 

@@ -12,7 +12,7 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.exact.weights import Encoding, widen
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.jobs.job import open_program
+from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor import export, memory_plan, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.training.pretrained import save_model

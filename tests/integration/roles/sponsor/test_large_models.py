@@ -20,7 +20,7 @@ from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.exact.weights import widen
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.job import open_program
+from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor import base_model, gradient_check, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.training.pretrained import save_model

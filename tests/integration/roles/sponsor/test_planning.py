@@ -24,7 +24,7 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs import disk, estimate
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import export, planner
 from hydra_node.roles.sponsor.networks import classify
 from hydra_node.roles.sponsor.options import TrainingOptions

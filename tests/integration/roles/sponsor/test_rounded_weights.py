@@ -13,7 +13,7 @@ from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import base_model, export, memory_plan, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.data import require_data

@@ -14,7 +14,7 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.job import open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.roles.sponsor import base_model, export, planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.roles.sponsor.recipe import Task

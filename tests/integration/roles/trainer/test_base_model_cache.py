@@ -13,7 +13,8 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import disk
-from hydra_node.protocol.jobs.job import input_bytes, open_program, pin, pin_inputs
+from hydra_node.protocol.jobs.inputs import input_bytes, open_program
+from hydra_node.protocol.jobs.job import pin, pin_inputs
 from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.options import TrainingOptions
 from tests.support.training.pretrained import save_model

@@ -31,8 +31,8 @@ def local_program(**fields: Any) -> Program:
 async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonSpec) -> None:
     program = local_program(optimizer=optimizer)
     with (
-        TrainingWorkload(program, SAMPLES, "a") as one,
-        TrainingWorkload(program, SAMPLES, "b") as other,
+        TrainingWorkload(FlatModel.of(program), SAMPLES, "a") as one,
+        TrainingWorkload(FlatModel.of(program), SAMPLES, "b") as other,
     ):
         telemetry: dict[str, Telemetry] = {}
         for step in range(program.spec.steps):

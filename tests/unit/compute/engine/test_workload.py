@@ -17,8 +17,10 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler_state import InvalidPlanError
 from hydra_node.compute.engine.attachments import attached_loss
 from hydra_node.compute.engine.baseline import train_single
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.throttle import MAX_CREDIT_SECONDS, Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import LocalSteps, MuonSpec
 from hydra_node.errors import HydraError
@@ -40,7 +42,9 @@ def program(**fields: Any) -> Program:
 @pytest.fixture
 def make() -> Iterator[Make]:
     with ExitStack() as stack:
-        yield lambda me, build=TrainingWorkload, **more: stack.enter_context(build(program(), SAMPLES, me, **more))
+        yield lambda me, build=TrainingWorkload, **more: stack.enter_context(
+            build(FlatModel.of(program()), SAMPLES, me, **more)
+        )
 
 
 async def test_unequal_local_batches_match_single_process_training(make: Make) -> None:
@@ -142,10 +146,23 @@ async def test_sign_flip_adversary_negates_the_gradient(make: Make) -> None:
     assert (after[0].vector == -after[1].vector).all()
 
 
-def test_cpu_limit_sets_the_duty_cycle() -> None:
-    assert WorkerOptions(cpu_limit=1 / 3).pause_after(2.0) == pytest.approx(4.0)
-    assert WorkerOptions(cpu_limit=0.5).pause_after(2.0) == pytest.approx(2.0)
-    assert WorkerOptions().pause_after(2.0) == 0.0
+def test_cpu_limit_sets_the_duty_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = cpu = 0.0
+    monkeypatch.setattr("time.perf_counter", lambda: now)
+    throttle = Throttle.start(0.2, lambda: cpu)
+
+    def pause_after(computing: float, waiting: float = 0.0) -> float:
+        nonlocal now, cpu
+        cpu += computing
+        now += computing + waiting
+        pause = throttle.pause_seconds()
+        now += pause
+        return pause
+
+    assert pause_after(2) == pytest.approx(8)
+    assert pause_after(2, waiting=3) == pytest.approx(5), "waiting for a core is a pause too"
+    assert pause_after(2, waiting=3600) == 0
+    assert pause_after(2) == pytest.approx(8 - MAX_CREDIT_SECONDS), "an hour of sleep earns no burst"
 
 
 async def test_throttling_counts_as_compute_time(make: Make) -> None:
@@ -167,18 +184,18 @@ def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
         while time.thread_time() < 0.05:
             pass
 
-    options = WorkerOptions(threads=2)
-    started = options.cpu_seconds()
+    model = FlatModel.of(program(), threads=2)
+    started = model.cpu_seconds()
     helper = threading.Thread(target=burn)
     helper.start()
     helper.join()
-    assert options.cpu_seconds() - started >= 0.05 / 2
+    assert model.cpu_seconds() - started >= 0.05 / 2
 
 
 async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
     muon = MuonSpec(lr=1e-2)
     with TrainingWorkload(
-        program(local=LocalSteps(steps=30), global_batch=300, optimizer=muon), SAMPLES, "a"
+        FlatModel.of(program(local=LocalSteps(steps=30), global_batch=300, optimizer=muon)), SAMPLES, "a"
     ) as workload:
         reports = [(await workload.contribute(0, ((0, 30),))).telemetry for _ in range(3)]
     assert max(each.overhead_seconds / each.compute_seconds for each in reports) > 2

@@ -38,6 +38,9 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
         program = digits_program()
         _waits = 10.0
 
+        def cpu_seconds(self) -> float:
+            return clock
+
         def gradient(self, batch: Any) -> None:
             nonlocal clock
             clock += self._waits + len(batch) / 1000
@@ -45,6 +48,7 @@ def test_throughput_excludes_warm_up(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
     assert profiler.measure(cast(FlatModel, Prepared()), DATA) == pytest.approx(1000)
+    assert profiler.measure(cast(FlatModel, Prepared()), DATA, cpu_limit=0.2) == pytest.approx(200)
 
 
 def test_metrics_are_json_lines(tmp_path: Path) -> None:

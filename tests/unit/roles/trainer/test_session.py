@@ -11,6 +11,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
+from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_node.protocol.jobs.journal import Journal, step_file
@@ -43,7 +44,7 @@ def session(tmp_path: Path) -> TrainingSession:
 def workload(session: TrainingSession) -> Iterator[TrainingWorkload]:
     """A workload whose steps the session records."""
     program = digits_program(**session._job.spec.to_dict())
-    with TrainingWorkload(program, digits_samples(0, 100), "a") as workload:
+    with TrainingWorkload(FlatModel.of(program), digits_samples(0, 100), "a") as workload:
         workload.on_applied = partial(session._record, session._part, MagicMock(lineage=()))
         yield workload
 

@@ -1,0 +1,43 @@
+"""The CPU limit: pauses that keep a computation at a fraction of each thread's core."""
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Self
+
+MAX_CREDIT_SECONDS = 1.0  # so that a computation which was held up does not catch up at full speed
+
+
+@dataclass
+class Throttle:
+    """Says how long to pause between the parts of a computation. Create it with `start`.
+
+    Any time without the CPU counts as a pause. A busy machine therefore does not slow a trainer twice, and the
+    throttle of a whole step adds nothing to the pauses that its sandbox has already made.
+
+    Attributes:
+        limit: The fraction of the time to compute, in (0, 1].
+        cpu_clock: Returns the computation's CPU seconds per thread.
+        counted: Its last reading.
+        resume_at: The `time.perf_counter` at which the computation so far is within the limit.
+    """
+
+    limit: float
+    cpu_clock: Callable[[], float]
+    counted: float
+    resume_at: float
+
+    @classmethod
+    def start(cls, limit: float, cpu_clock: Callable[[], float]) -> Self:
+        """Return a throttle for a computation that begins now."""
+        return cls(limit, cpu_clock, cpu_clock(), time.perf_counter())
+
+    def pause_seconds(self) -> float:
+        """Return how long to pause now."""
+        if self.limit == 1:
+            return 0.0
+        now = time.perf_counter()
+        busy = self.cpu_clock() - self.counted
+        self.counted += busy
+        self.resume_at = max(self.resume_at + busy / self.limit, now - MAX_CREDIT_SECONDS)
+        return max(0.0, self.resume_at - now)
