@@ -104,7 +104,7 @@ class ContendedWorkload(RecordingWorkload):
         throttle = Throttle.start(self._options.cpu_limit / 3, model.cpu_seconds)
         computed = super().gradient(model, samples, step)
         if step % 16 < 4:
-            time.sleep(throttle.pause_seconds())
+            time.sleep(throttle.pause_seconds(is_last=True))
         return computed
 
 

@@ -153,7 +153,7 @@ async def measure(workers: int, steps: int, stake: int, folder: Path) -> Metrics
         return terms.certified_samples(len(seconds))
 
     path = ledger_path(folder, JOB_ID)
-    async with served(program, data, folder, rate=terms.rate, stake=stake, certified_samples=certified) as gateway:
+    async with served(program, folder, rate=terms.rate, stake=stake, certified_samples=certified) as gateway:
         context = multiprocessing.get_context("spawn")
         ready = context.Event()
         process = context.Process(target=run_workers, args=(gateway.url, workers, program.spec, program_folder, ready))

@@ -18,14 +18,14 @@ from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient
-from hydra_node.protocol.jobs.job import TrainingJob
+from hydra_node.protocol.jobs.job import StoredJob
 from hydra_node.web.gateway import protocol
 from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.download import prepare_download
 from hydra_node.web.gateway.server import Gateway
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
@@ -89,7 +89,6 @@ class Served(NamedTuple):
 @contextlib.asynccontextmanager
 async def served(
     program: Program,
-    samples: Samples,
     folder: Path,
     *,
     rate: int = RATE,
@@ -105,7 +104,7 @@ async def served(
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda _: certified_samples())
-    job = TrainingJob(JOB_ID, program, TrainingTerms(rate, stake, program.spec.steps, 1), samples, samples)
+    job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1))
     server = Gateway(service.routes(), behind_proxy=True)
-    async with server.running("127.0.0.1", 0) as port, service.serving(job) as remote:
+    async with server.running("127.0.0.1", 0) as port, service.offering(job, prepare_download(program)) as remote:
         yield Served(f"http://127.0.0.1:{port}", remote)

@@ -8,12 +8,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobUpdated, Slashed
-from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, verification
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import certified_samples
 from tests.support.validator.audited_job import FEE, AuditedJob
 
@@ -87,14 +87,13 @@ async def close_accounts(job: AuditedJob, *attackers: str, is_cut_short: bool = 
 
 async def first_false_step(job: AuditedJob) -> tuple[verification.FalseStep, TrainState] | None:
     """Replay the certified steps like `hydra-node job verify`. Return the first false one, and the state before it."""
-    certified = await asyncio.to_thread(verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id)
-    model = await asyncio.to_thread(FlatModel.of, job.job.program)
     progress = verification.Progress(0, await asyncio.to_thread(TrainState.initial, job.job.program))
-    with TemporaryDirectory() as folder:
-        saved = verification.SavedProgress(Path(folder))
-        false = await verification.verify(
-            certified, model, progress, job.head.step, saved=saved, on_step=lambda _: None
+    with TemporaryDirectory() as folder, JobSandbox() as sandbox:
+        certified = await asyncio.to_thread(
+            verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id, sandbox
         )
+        saved = verification.SavedProgress(Path(folder))
+        false = await verification.verify(certified, progress, job.head.step, saved=saved, on_step=lambda _: None)
     return None if false is None else (false, progress.state)
 
 

@@ -7,7 +7,11 @@ import ctypes
 import os
 import pkgutil
 import re
+import time
 from pathlib import Path
+
+import numpy as np
+from numpy.typing import NDArray
 
 from hydra_node.errors import UnsupportedModelError
 from tests.support.paths import ROOT
@@ -49,6 +53,20 @@ def reject(what: str) -> None:
 
 def lie_about_type() -> int:
     return "text"  # type: ignore[return-value]
+
+
+def sleep(seconds: float) -> None:
+    time.sleep(seconds)
+
+
+def compute_for(seconds: float) -> None:
+    deadline = os.times().user + seconds
+    while os.times().user < deadline:
+        sum(range(10_000))
+
+
+def echo(arrays: dict[str, NDArray[np.float32]]) -> dict[str, NDArray[np.float32]]:
+    return arrays
 
 
 def process_id() -> int:

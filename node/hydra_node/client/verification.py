@@ -13,7 +13,6 @@ from hydra_node.chain.enums import Role
 from hydra_node.client.node import Node
 from hydra_node.client.operation import if_interrupted
 from hydra_node.compute.engine.model import check_first_gradient
-from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice, Replaying, Topic
@@ -22,6 +21,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import accusations, registration, verification
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.jobs.verification import CertifiedJob, FalseStep, Progress, SavedProgress
 from hydra_node.protocol.settlements import SettlementDocument
@@ -77,31 +77,34 @@ class JobVerification:
         async with peer as host:
             with settlements.fetching_result(self.client.history, self.number, f"part of job {self.number}"):
                 try:
-                    is_true = await self._verify(host, first, stop)
+                    with JobSandbox() as sandbox:
+                        is_true = await self._verify(host, sandbox, first, stop)
                 except (InvalidStepError, InvalidEvidenceError) as error:
                     self._blame_committee(error.what)
                     is_true = False
             await asyncio.to_thread(tags.discard, host.store, lambda name: name.startswith(f"verify/{self.number}/"))
         return is_true
 
-    async def _verify(self, host: Host, first: int, stop: int | None) -> bool:
+    async def _verify(self, host: Host, sandbox: JobSandbox, first: int, stop: int | None) -> bool:
         self.report(Busy("waiting for the job's model and data"))
-        certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number)
+        certified = await asyncio.to_thread(
+            CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads
+        )
         result = await asyncio.to_thread(self._latest_result, host)
         stop = self._end_of_range(certified, result, first, stop)
-        job = certified.job
-        model = await asyncio.to_thread(build_model_within_memory, job.program, threads=self.threads)
+        spec = certified.model.program.spec
         # A faulty machine would find true steps false, and lose its bond.
-        await asyncio.to_thread(check_first_gradient, model, job.samples)
+        await asyncio.to_thread(check_first_gradient, certified.model, certified.samples)
 
-        saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{job.spec.digest().hex()[:16]}")
+        saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
         progress = await self._start(host, certified, saved, first, stop)
         lines = _ProgressLines(self.report, progress.state.step, stop, time.monotonic())
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
-            false_step = await verification.verify(certified, model, progress, stop, saved=saved, on_step=lines.report)
+            false_step = await verification.verify(certified, progress, stop, saved=saved, on_step=lines.report)
         if false_step is not None:
+            sandbox.close()  # an accusation may take hours
             await self._handle_false_step(host, false_step, progress.state)
             return False
 
@@ -146,7 +149,7 @@ class JobVerification:
                 progress = Progress(state.step, state)
                 source, origin = "validator", "a validator's state, which has the certified digest"
         if progress is None:
-            progress = Progress(0, await asyncio.to_thread(TrainState.initial, certified.job.program, self.threads))
+            progress = Progress(0, await asyncio.to_thread(TrainState.initial, certified.model.program, self.threads))
             source, origin = "initial", "the initial weights"
         step = progress.state.step
         self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))

@@ -12,11 +12,11 @@ from examples.demo.data import digits_scenario
 from examples.demo.supervision import Participant
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
-from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs import verification
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.jobs.verification import CertifiedJob, Progress, SavedProgress
 
@@ -77,12 +77,13 @@ async def test_a_stranger_reproduces_a_job_of_unequal_trainers_with_a_kill(tmp_p
         assert verdict["state"] == head_of(cluster.client.history, 1).state.hex()
         assert verdict["model"] == cluster[SPONSOR].last("model_pinned")["cid"]
 
-        await check_that_a_lying_committee_is_noticed(cluster, verdict["model"])
+        with JobSandbox() as sandbox:
+            await check_that_a_lying_committee_is_noticed(cluster, sandbox, verdict["model"])
 
 
-async def check_that_a_lying_committee_is_noticed(cluster: Cluster, model: str) -> None:
-    certified = await asyncio.to_thread(CertifiedJob.load, cluster.client, cluster.ipfs, 1)
-    program = certified.job.program
+async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: JobSandbox, model: str) -> None:
+    certified = await asyncio.to_thread(CertifiedJob.load, cluster.client, cluster.ipfs, 1, sandbox)
+    program = certified.model.program
     with pytest.raises(InvalidEvidenceError, match="does not hold the parameters"):
         verification.check_model(certified, model, TrainState.initial(program))
 
@@ -91,7 +92,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, model: str) 
     lying = replace(certified, head=replace(certified.head, certifications=(forged, *later)))
     progress, saved = Progress(0, TrainState.initial(program)), SavedProgress(cluster.folder / "saved")
     with pytest.raises(InvalidStepError, match="does not follow"):
-        await verification.verify(lying, FlatModel.of(program), progress, STEPS, saved=saved, on_step=lambda _: None)
+        await verification.verify(lying, progress, STEPS, saved=saved, on_step=lambda _: None)
 
 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:

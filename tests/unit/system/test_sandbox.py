@@ -2,17 +2,20 @@
 
 import asyncio
 import contextlib
+import io
 import sys
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+import msgspec
+import numpy as np
 import psutil
 import pytest
 
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.system.sandbox import process, wire
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, Clock, CouldNotCheckError, Sandbox
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
 from tests.support.validator.validators import eventually
@@ -29,6 +32,7 @@ def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
     ("function", "limits", "reason"),
     [
         (hostile.hang, AMPLE._replace(seconds=0.1), "more than 0 s"),
+        (hostile.hang, AMPLE._replace(seconds=0.1, clock=Clock.CPU), "0 s of CPU time"),
         (hostile.exhaust_memory, AMPLE._replace(memory=10**8), "more than 100 MB"),
         (hostile.crash, AMPLE, "ended with status"),
         (hostile.fail_to_allocate, AMPLE, "MemoryError"),
@@ -61,6 +65,33 @@ def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("HYDRA_PASSWORD", "HYDRA_PASSWORD_FILE", "HYDRA_RPC", "HF_TOKEN"):
         monkeypatch.setenv(name, "secret")
     assert "secret" not in process.call_once(partial(hostile.environment), AMPLE).values()
+
+
+async def test_waiting_uses_up_no_cpu_time_but_cannot_last_forever(monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = AMPLE._replace(seconds=0.1, clock=Clock.CPU)
+    with Sandbox() as sandbox:
+        await sandbox.call(partial(hostile.process_id), AMPLE)
+        await sandbox.call(partial(hostile.sleep, 0.4), limits)
+        monkeypatch.setattr(process, "STUCK_SECONDS", 0.1)
+        with pytest.raises(CouldNotCheckError, match="did nothing"):
+            await sandbox.call(partial(hostile.sleep, 300), limits)
+
+
+def test_arrays_keep_their_bits_and_may_exceed_the_limit_on_replies(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process, "MAX_REPLY_BYTES", 1000)
+    values = np.frombuffer(np.random.default_rng(0).bytes(1 << 22), np.float32).reshape(512, -1)
+    sent = {"all": values, "strided": values.T[::3], "empty": values[:0], "scalar": np.array(values[0, 0])}
+    received = process.call_once(partial(hostile.echo, sent), AMPLE)
+    for name, array in sent.items():
+        assert (received[name].shape, received[name].tobytes()) == (array.shape, array.tobytes())
+
+
+@pytest.mark.parametrize("array", [("|O", [1]), ("<f4", [1 << 40]), ("<f4", [-1])])
+def test_a_reply_cannot_hold_pointers_or_exhaust_the_parent(array: tuple[str, list[int]]) -> None:
+    frames = [b"message", msgspec.msgpack.encode([array])]
+    pipe = io.BytesIO(b"".join(len(frame).to_bytes(8) + frame for frame in frames) + bytes(8))
+    with pytest.raises(msgspec.DecodeError):
+        wire.receive(pipe, 1000, 1000)
 
 
 def test_a_reply_can_name_only_an_error() -> None:

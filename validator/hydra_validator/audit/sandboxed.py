@@ -26,9 +26,9 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
 from hydra_node.protocol.jobs import accusations, estimate
-from hydra_node.protocol.jobs.inputs import StoreAccess, open_program, open_samples
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.journal import Journal, checkpoint_interval
 from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after

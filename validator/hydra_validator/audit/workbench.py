@@ -25,7 +25,7 @@ from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
-from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, StoreAccess, input_bytes
+from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.registration import closing_seconds
@@ -157,7 +157,7 @@ class Workbench:
             job_id=job_id,
             spec=spec,
             terms=msgspec.json.encode(terms),
-            store=StoreAccess.of(services.host),
+            store=services.host.ipfs.access,
             device=services.device,
             journal=str(self.journal.folder.absolute()),
             tag=self.tag,

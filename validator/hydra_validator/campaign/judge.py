@@ -26,7 +26,6 @@ from hydra_node.protocol.campaigns.keys import Access, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
-from hydra_node.protocol.jobs.inputs import StoreAccess
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag
@@ -244,7 +243,7 @@ class CampaignJudge(Judge):
 
     async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
         workers = self.services.workers
-        files = sandboxed.CampaignFiles(policy, StoreAccess.of(self._host), self.services.cluster)
+        files = sandboxed.CampaignFiles(policy, self._host.ipfs.access, self.services.cluster)
         call = partial(sandboxed.count_reference, files)
         async with workers.paid() if self._job.started_at else workers.trial():
             count = await workers.run(f"the reference of job {self.job_id}", call, workers.limits(seconds=0, memory=0))

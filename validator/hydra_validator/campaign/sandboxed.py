@@ -14,10 +14,9 @@ from typing import NamedTuple
 
 from hydra_node.datasets import items, merkle, sealing
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.jobs.inputs import StoreAccess
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee.workers import Workers

@@ -8,6 +8,7 @@ import numpy as np
 
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.model import FlatModel, Score
 from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
@@ -58,7 +59,7 @@ def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[
     return serialization.buffers(program.unflatten(parameters), {"hydra": metadata})
 
 
-def read_checkpoint(program: Program, data: bytes) -> Vector:
+def read_checkpoint(program: ProgramLayout, data: bytes) -> Vector:
     """Return the flat parameters in a file from `checkpoint_buffers`. Raises InvalidStateError for any other file."""
     try:
         tensors, _ = serialization.load(data)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Self
 
+MIN_PAUSE_SECONDS = 0.02  # since work resumes with cold caches
 MAX_CREDIT_SECONDS = 1.0  # so that a computation which was held up does not catch up at full speed
 
 
@@ -32,12 +33,13 @@ class Throttle:
         """Return a throttle for a computation that begins now."""
         return cls(limit, cpu_clock, cpu_clock(), time.perf_counter())
 
-    def pause_seconds(self) -> float:
-        """Return how long to pause now."""
+    def pause_seconds(self, *, is_last: bool = False) -> float:
+        """Return how long to pause now. Short pauses are saved up, unless the part before `is_last`."""
         if self.limit == 1:
             return 0.0
         now = time.perf_counter()
         busy = self.cpu_clock() - self.counted
         self.counted += busy
         self.resume_at = max(self.resume_at + busy / self.limit, now - MAX_CREDIT_SECONDS)
-        return max(0.0, self.resume_at - now)
+        due = max(0.0, self.resume_at - now)
+        return due if is_last or due >= MIN_PAUSE_SECONDS else 0.0

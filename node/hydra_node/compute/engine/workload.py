@@ -113,7 +113,7 @@ class TrainingWorkload:
         options: WorkerOptions | None = None,
         observer: Callable[[StepReport], None] = lambda _report: None,
     ) -> None:
-        program = model.program
+        self.program = program = model.program
         self.spec = spec = program.spec
         self._format = vector_format(spec)
         self._samples = samples
@@ -280,11 +280,11 @@ class TrainingWorkload:
             cancellation_check.reset(previous)
         quantized = quantize(computed.vector, self._format.codec, rounding_key(step, ranges))
         if ranges:
-            pause()
+            pause(is_last=True)
         return computed._replace(vector=quantized), Timing(started, time.time(), model.cpu_seconds() - cpu_started)
 
-    def _pause(self, throttle: Throttle) -> None:
-        if self._closed.wait(throttle.pause_seconds()):
+    def _pause(self, throttle: Throttle, *, is_last: bool = False) -> None:
+        if self._closed.wait(throttle.pause_seconds(is_last=is_last)):
             raise CancelledError
 
     def _apply(self, committed: CommittedStep) -> bytes:

@@ -77,6 +77,16 @@ class _StallTimer:
             )
 
 
+class StoreAccess(NamedTuple):
+    """How a sandbox reaches its parent's block store. `api` includes the store's secret, so never print it."""
+
+    api: str
+    timeout: float
+
+    def connect(self) -> "IpfsClient":
+        return IpfsClient(self.api, timeout=self.timeout)
+
+
 class IpfsClient:
     """A synchronous, thread-safe client for the embedded node or a Kubo daemon.
 
@@ -101,6 +111,11 @@ class IpfsClient:
         self._local = threading.local()
         self._clients: list[Any] = []
         self._lock = threading.Lock()
+
+    @property
+    def access(self) -> StoreAccess:
+        """What another process needs to connect to the same node."""
+        return StoreAccess(self._given, self.timeout)
 
     def close(self) -> None:
         """Close the connections of all threads; the client may be used again."""

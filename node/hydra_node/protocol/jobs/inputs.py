@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, Self
+from typing import TYPE_CHECKING
 
 from hydra_node.compute.data.samples import LazySamples, SampleSource
 from hydra_node.compute.spec import TrainingSpec
@@ -15,25 +15,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 
 if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program
-    from hydra_node.p2p.host import Host
 
 MAX_PROGRAM_FILES = 4096
 PROGRAM_EXTRA_BYTES = 256 << 20
 """Allowance for the graphs, the tokenizer and the config in a program's folder."""
-
-
-class StoreAccess(NamedTuple):
-    """How a sandbox reaches its parent's block store."""
-
-    api: str
-    timeout: float
-
-    @classmethod
-    def of(cls, host: Host) -> Self:
-        return cls(host.api, host.ipfs.timeout)
-
-    def connect(self) -> IpfsClient:
-        return IpfsClient(self.api, timeout=self.timeout)
 
 
 @dataclass(frozen=True, slots=True)

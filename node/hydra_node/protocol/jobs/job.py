@@ -22,7 +22,13 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, input_bytes, open_program, open_samples, program_files
+from hydra_node.protocol.jobs.inputs import (
+    PROGRAM_EXTRA_BYTES,
+    input_bytes,
+    open_program,
+    open_samples,
+    program_files,
+)
 from hydra_node.protocol.settlements import SettlementDocument
 
 if TYPE_CHECKING:
@@ -36,8 +42,17 @@ MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
 
 
 @dataclass(frozen=True, slots=True)
+class StoredJob:
+    """A job whose program and dataset are in the block store, unopened. A `JobSandbox` can open them."""
+
+    job_id: int
+    spec: TrainingSpec
+    terms: TrainingTerms
+
+
+@dataclass(frozen=True, slots=True)
 class TrainingJob:
-    """A verified job with its training split (`samples`) and validation split."""
+    """A job that this process has opened, with its training split (`samples`) and validation split."""
 
     job_id: int
     program: Program

@@ -17,17 +17,20 @@ import numpy as np
 
 from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
-from hydra_node.protocol.jobs.job import TrainingJob, checkpoint_limit, load, swarm_id
+from hydra_node.protocol.jobs.job import checkpoint_limit, load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, protocol_of
 from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.replay import Offence, replay, sampler_after
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import (
     InvalidEvidenceError,
     InvalidStepError,
@@ -66,26 +69,33 @@ class CertifiedJob:
     """A job, and what the chain says about its training.
 
     Attributes:
-        job: Its program and samples.
+        job_id: Its number.
+        model: Runs its program.
+        samples: Its training split.
         head: Its certificates.
         wallets: The wallet of each trainer's peer.
         swarms: The ID of each attempt's swarm, by the attempt's number.
         ipfs: Provides the certified segments.
     """
 
-    job: TrainingJob
+    job_id: int
+    model: Model
+    samples: SampleSource
     head: Head
     wallets: Mapping[str, str]
     swarms: Mapping[int, bytes]
     ipfs: IpfsClient
 
     @classmethod
-    def load(cls, client: ChainClient, ipfs: IpfsClient, job_id: int) -> Self:
-        """Fetch a job's inputs and read its head. Blocking; raises like `job.load`."""
-        job = load(client, ipfs, job_id, tag=f"verify/{job_id}")
+    def load(cls, client: ChainClient, ipfs: IpfsClient, job_id: int, sandbox: JobSandbox, threads: int = 1) -> Self:
+        """Fetch a job's inputs, open them in `sandbox`, and read the head. Blocking; raises like `JobSandbox.open`."""
+        tag = f"verify/{job_id}"
+        spec, _ = load_spec(client, ipfs, job_id, tag=tag)
+        pin_inputs(ipfs, spec, tag)
+        model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
         head = head_of(client.history, job_id)
         swarms = {attempt: swarm_id(client, job_id, attempt) for attempt in range(1, head.attempt + 1)}
-        return cls(job, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
+        return cls(job_id, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 
     def steps(self, first: int, stop: int) -> Iterator[SignedStep]:
         """Yield the certified steps from `first` to before `stop`, once their signatures are checked. Blocking.
@@ -111,7 +121,7 @@ class CertifiedJob:
         return next(self.steps(step, step + 1)).record.state_digest
 
     def _check(self, step: SignedStep, certification: Certification) -> None:
-        spec = self.job.spec
+        spec = self.model.program.spec
         check_signed(step, {self.swarms[certification.attempt]}, self.wallets, spec.parameters)
         # Nobody signs the weights of the sum, so a replay takes them as given.
         if not step.record.is_clipped_correctly(spec.clip):
@@ -130,7 +140,7 @@ class SavedProgress:
         for step, since in sorted(usable, reverse=True):
             data = np.fromfile(self._path(since, step), np.uint8).data
             with contextlib.suppress(InvalidStateError):
-                state = TrainState.from_bytes(certified.job.program, data, threads)
+                state = TrainState.from_bytes(certified.model.program, data, threads)
                 if state.digest() == certified.state_digest(step):
                     return Progress(since, state)
         return None
@@ -156,7 +166,6 @@ class SavedProgress:
 
 async def verify(
     certified: CertifiedJob,
-    model: Model,
     progress: Progress,
     stop: int,
     *,
@@ -167,7 +176,6 @@ async def verify(
 
     Args:
         certified: The job.
-        model: Runs the job's program.
         progress: Where to begin. Its state advances in place, and ends before the false step if there is one.
         stop: At most the head's step.
         saved: Receives the progress regularly, and at the end.
@@ -187,7 +195,7 @@ async def verify(
     save_at = time.monotonic()  # at once, so that a full disk shows before hours are spent
     false_step = None
     while state.step < stop:
-        false_step = await asyncio.to_thread(_replay_next, certified, model, state, steps)
+        false_step = await asyncio.to_thread(_replay_next, certified, state, steps)
         if false_step is not None:
             break
         if state.step in checkpoints and await asyncio.to_thread(state.digest) != checkpoints[state.step]:
@@ -202,24 +210,22 @@ async def verify(
     return false_step
 
 
-def _replay_next(
-    certified: CertifiedJob, model: Model, state: TrainState, steps: Iterator[SignedStep]
-) -> FalseStep | None:
+def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[SignedStep]) -> FalseStep | None:
     """Replay the next step, and apply it to `state` unless it is false."""
     step = next(steps)
-    verdict = replay(model, certified.job.samples, state, step)
+    verdict = replay(certified.model, certified.samples, state, step)
     if verdict.culprits:
         return FalseStep(step, {certified.wallets[peer]: offence for peer, offence in verdict.culprits.items()})
     assert verdict.result is not None
-    state.apply(verdict.result, sampler_after(certified.job.spec, state, step.record))
+    state.apply(verdict.result, sampler_after(certified.model.program.spec, state, step.record))
     return None
 
 
 def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
     """Raise InvalidEvidenceError unless the published model holds the parameters of `state`, bit for bit. Blocking."""
-    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.job.spec))
+    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.model.program.spec))
     try:
-        published = read_checkpoint(certified.job.program, data)
+        published = read_checkpoint(certified.model.program, data)
     except InvalidStateError as error:
         raise InvalidEvidenceError(f"the published model {cid} is invalid: {error.what}") from error
     if raw(published) != raw(state.parameters):
@@ -239,9 +245,9 @@ async def download_nearest(
         folder: An existing folder with room for two states.
         threads: The CPU threads that the state's optimizer uses.
     """
-    job = certified.job
-    sources = PeerJournals(host, protocol_of(swarm_id(client, job.job_id, 0)), job.spec)
-    validators = committee_peers(client, job.job_id).values()
+    program = certified.model.program
+    sources = PeerJournals(host, protocol_of(swarm_id(client, certified.job_id, 0)), program.spec)
+    validators = committee_peers(client, certified.job_id).values()
     with contextlib.suppress(TimeoutError):  # those that have answered will do
         async with asyncio.timeout(POLL_SECONDS):
             await asyncio.gather(*(sources.poll(peer) for peer in validators))
@@ -250,7 +256,7 @@ async def download_nearest(
         journal = Journal(scratch / "journal")
         for step in sorted(offered, reverse=True):
             digest = await asyncio.to_thread(certified.state_digest, step)
-            state = await sources.download_state(job.program, step, digest, journal, threads)
+            state = await sources.download_state(program, step, digest, journal, threads)
             if state is not None:
                 return state
     return None

@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import AsyncIterator, Callable
-from dataclasses import replace
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.amounts import pluralize
@@ -15,9 +14,7 @@ from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.compute.spec import job_title
-from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.events import Claimed, Done, Joined, Listener, Notice, PaySettled, ResultAdverse, Staked, Topic
 from hydra_node.ipfs.errors import StorageError
@@ -29,6 +26,7 @@ from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples
 from hydra_node.protocol.settlements import InvalidSettlementError, Penalty, TrainerStatement
+from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
@@ -185,6 +183,7 @@ class Trainer:
         self._options = options
         self._job_id = chosen.job.job_id
         self._samples_per_s = chosen.samples_per_s
+        self._fault = chosen.fault
         self._monitor = JobMonitor(client, self._job_id, report)
         self._report = self._monitor.report
         self._session = TrainingSession(host, self._monitor, chosen, options)
@@ -202,9 +201,7 @@ class Trainer:
         session = self._session
 
         # Join. From now on, this wallet's stake backs everything that its peer signs.
-        await self._monitor.retry(self._join)
-
-        async with self._online():
+        async with self._joined(), self._online():
             while await self._wait_until_available():
                 async with self._computing():
                     # The committee begins each attempt at the head, which is the last step that it has certified.
@@ -223,6 +220,18 @@ class Trainer:
         self._earnings.raise_if_banned()
         steps = head_of(self._client.history, self._job_id).step
         self._report(Done("", steps=steps, claimed_wei=paid, samples=self._earnings.statement.samples))
+
+    @contextlib.asynccontextmanager
+    async def _joined(self) -> AsyncIterator[None]:
+        """Join the job, unless it is already dropped. However the context ends, no sandbox remains."""
+        try:
+            if self._fault:
+                await self._drop(self._fault)
+            else:
+                await self._monitor.retry(self._join)
+            yield
+        finally:
+            self._session.unload()
 
     async def _join(self) -> None:
         """Wait for the committee, then stake, bind the peer to the wallet and join, unless that is done."""
@@ -262,6 +271,7 @@ class Trainer:
         session = self._session
         reason = self._options.availability.current_pause_reason()
         if reason and session.wants_work:
+            session.unload()
             self._report(Notice(f"paused: {reason}", Topic.PAUSED))
             await self._monitor.until(lambda: session.may_train or not session.wants_work)
             self._report(Notice("resumed; returning to the job", Topic.RESUMED))
@@ -270,19 +280,18 @@ class Trainer:
     @contextlib.asynccontextmanager
     async def _computing(self) -> AsyncIterator[None]:
         """Keep the model in memory and watch for a stall while the context is active."""
-        remote = self._options.remote
         try:
-            async with (
-                remote.serving(self.job) if remote else contextlib.nullcontext() as remote_gradient,
-                in_background(self._give_up_if_stalled()),
-                self._session.loaded(replace(self._options.worker, remote=remote_gradient)),
-            ):
+            async with in_background(self._give_up_if_stalled()), self._session.loaded(self._options.worker):
                 yield
-        except (InvalidSamplesError, *INVALID_DATA) as error:
-            # This trainer stays, to claim the pay for its earlier work.
-            self._report(Notice(f"job {self._job_id} cannot be trained further: {error}", Topic.JOB_FAILED))
-            self._session.gave_up = GaveUp.INVALID_DATA
+        except JOB_FAULTS as error:
+            await self._drop(str(error))
         release_freed_memory()
+
+    async def _drop(self, reason: str) -> None:
+        """Stop training for good. This trainer stays online, to claim the pay for its earlier work."""
+        self._session.gave_up = GaveUp.DROPPED
+        await asyncio.to_thread(DroppedJobs(self._options.folder).add, self._job_id, reason)
+        self._report(Notice(f"dropped job {self._job_id}: {reason}", Topic.JOB_FAILED))
 
     async def _give_up_if_stalled(self) -> None:
         """Stop once the job has paid next to nothing for a while, unless the operator has chosen to stay."""
@@ -300,13 +309,21 @@ class Trainer:
                 return
 
     async def _stop_working(self) -> None:
-        """Leave a stalled job, and say what happens next. Raises RegistrationError if the job never began."""
+        """Leave a stalled or dropped job, and say what happens next. Raises RegistrationError if it never began."""
         job_id = self._job_id
-        if self._session.gave_up is GaveUp.STALLED:
+        gave_up = self._session.gave_up
+        self._session.unload()
+        if gave_up is GaveUp.DROPPED:
+            await self._session.hand_over()  # so that its last steps are certified while it is still a trainer
+        if gave_up is not None:
+            is_stalled = gave_up is GaveUp.STALLED
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
-                raise registration.RegistrationError("too few trainers joined, so this trainer left")
-            self._report(Notice(f"left job {job_id}, which has stalled; earlier work is still paid", Topic.LEFT))
+                cause = "too few trainers joined" if is_stalled else "the job was dropped"
+                raise registration.RegistrationError(f"{cause}, so this trainer left; its stake is unallocated again")
+            fate = "has stalled" if is_stalled else "was dropped"
+            text = f"left job {job_id}, which {fate}; earlier work is still paid, and the stake returns when it ends"
+            self._report(Notice(text, Topic.LEFT))
         if self._client.address in self._monitor.head.expelled:
             text = f"job {job_id}: validators found a false step by this trainer and expelled it"
             self._report(Notice(f"{text}; check this machine with: hydra-node doctor", Topic.EXPELLED))

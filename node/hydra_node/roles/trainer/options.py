@@ -11,7 +11,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.job import TrainingJob
+from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 
 
 class Availability:
@@ -28,11 +29,11 @@ class RemoteWorkers(Protocol):
     def admit(self, spec: TrainingSpec) -> None:
         """Raise HydraError unless the job's terms allow them."""
 
-    async def prepare(self, job: TrainingJob) -> None:
-        """Raise HydraError unless they can compute the job's gradients."""
+    async def prepare(self, sandbox: JobSandbox) -> None:
+        """Raise HydraError unless they can compute the gradients of the job that `sandbox` has opened."""
 
-    def serving(self, job: TrainingJob) -> AbstractAsyncContextManager[RemoteGradient]:
-        """Offer them the job while the context is active."""
+    def serving(self, job: StoredJob, sandbox: JobSandbox) -> AbstractAsyncContextManager[RemoteGradient]:
+        """Offer them the job that `sandbox` has opened, while the context is active."""
 
 
 @dataclass(slots=True)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import math
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -18,7 +19,6 @@ from hydra_node.chain.enums import State
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
-from hydra_node.compute.exact import self_test
 from hydra_node.compute.spec import TrainingSpec, describe_model
 from hydra_node.errors import HydraError
 from hydra_node.events import Benchmark, Fetching, Listener, Notice, Topic
@@ -31,8 +31,10 @@ from hydra_node.protocol.jobs import disk, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.inputs import input_bytes
-from hydra_node.protocol.jobs.job import TrainingJob, load, load_spec, pin
+from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin, pin_inputs
 from hydra_node.protocol.jobs.registration import RegistrationError
+from hydra_node.protocol.jobs.sandbox import JobSandbox
+from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.system.allocator import release_freed_memory
@@ -46,10 +48,19 @@ _log = logging.getLogger(__name__)
 
 
 class ChosenJob(NamedTuple):
-    """A job whose first gradient this machine has reproduced, and the speed at which it computes."""
+    """A job for a `Trainer`.
 
-    job: TrainingJob
+    Attributes:
+        job: Its spec and terms.
+        samples_per_s: This machine's speed, within its CPU limit.
+        sandbox: The one that has reproduced the job's first gradient. The trainer must close it.
+        fault: If not empty, why the job is dropped. This wallet has joined it earlier, and must leave and claim.
+    """
+
+    job: StoredJob
     samples_per_s: float
+    sandbox: JobSandbox
+    fault: str = ""
 
 
 @dataclass
@@ -57,7 +68,7 @@ class JobFinder:
     """Finds the jobs of one process. See `train` for the arguments.
 
     Attributes:
-        retry_at: The monotonic time at which to try each skipped job again.
+        retry_at: The monotonic time at which to try each skipped job again; infinite for a dropped one.
     """
 
     host: Host
@@ -68,12 +79,16 @@ class JobFinder:
     retry_at: dict[int, float] = field(default_factory=dict, init=False)
     _deferrals: Counter[int] = field(default_factory=Counter, init=False)
     _taken: set[int] = field(default_factory=set, init=False)
+    _spare: JobSandbox = field(default_factory=JobSandbox, init=False)  # which `_prefetch` starts in advance
 
     async def next_job(self) -> ChosenJob:
         """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
         if self.options.job_id is not None:
             return await self._take(self.options.job_id)
-        return await race(self._wait_for_job(), self._prefetch())
+        try:
+            return await race(self._wait_for_job(), self._prefetch())
+        finally:
+            self._take_spare().close()
 
     def release(self, job_id: int) -> None:
         """Note that a job is no longer in progress."""
@@ -83,7 +98,8 @@ class JobFinder:
     def defer(self, job_id: int, spent: float) -> None:
         """Skip a job for ten times the seconds `spent` on it, and for twice as long with each repetition."""
         doubled = min(10 * spent * 2 ** self._deferrals[job_id], MAX_RETRY_SECONDS)
-        self.retry_at[job_id] = time.monotonic() + max(RETRY_SECONDS, 10 * spent, doubled)
+        if self.retry_at.get(job_id) != math.inf:
+            self.retry_at[job_id] = time.monotonic() + max(RETRY_SECONDS, 10 * spent, doubled)
         self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 8)
 
     async def _wait_for_job(self) -> ChosenJob:
@@ -100,6 +116,8 @@ class JobFinder:
                 chosen = None
             if chosen is not None:
                 return chosen
+            if reason or not self._forming_jobs():
+                self._take_spare().close()
             text = f"taking no job while {reason}" if reason else "waiting for a training job"
             if text != reported:
                 self.report(Notice(text, Topic.WAITING))
@@ -126,22 +144,54 @@ class JobFinder:
         return None
 
     async def _take(self, job_id: int) -> ChosenJob:
-        """Fetch a job, and check that this machine has the memory, stake, disk space and arithmetic for it."""
+        """Return a job if it suits this machine, or if it is dropped and still holds the stake. Raises HydraError."""
         self._taken.add(job_id)
         self.attend(self._taken)
-        spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
+        spec, terms = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
+        job = StoredJob(job_id, spec, terms)
+        is_new = not await asyncio.to_thread(registration.has_joined, self.client, job_id)
+        dropped = DroppedJobs(self.options.folder)
+        if is_new and self.options.job_id is not None:
+            await asyncio.to_thread(dropped.discard, job_id)
+
+        fault = await asyncio.to_thread(dropped.reason, job_id)
+        if not fault:
+            sandbox = self._take_spare()
+            try:
+                return ChosenJob(job, await self._try_out(job, sandbox, is_new=is_new), sandbox)
+            except BaseException as error:
+                sandbox.close()
+                if not isinstance(error, JOB_FAULTS):
+                    raise
+                fault = str(error)
+            await asyncio.to_thread(dropped.add, job_id, fault)
+        if is_new:
+            self.retry_at[job_id] = math.inf
+            raise HydraError(fault, remedy=f"it is tried again only with --job {job_id}")
+        return ChosenJob(job, math.inf, JobSandbox(), fault)
+
+    def _take_spare(self) -> JobSandbox:
+        sandbox = self._spare
+        self._spare = JobSandbox()
+        return sandbox
+
+    async def _try_out(self, job: StoredJob, sandbox: JobSandbox, *, is_new: bool) -> float:
+        """Fetch a job, and check this machine's memory, stake, disk space and arithmetic. Return its samples/s."""
+        job_id = job.job_id
+        spec = job.spec
         profiler.check_memory(spec, self.options.worker.memory_limit)
         remote = self.options.remote
         if remote:
             remote.admit(spec)
-        is_new = not await asyncio.to_thread(registration.has_joined, self.client, job_id)
         if is_new:
             size = await asyncio.to_thread(self._check_before_download, job_id, spec)
             text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
             self.report(Fetching(text, job=job_id, bytes=size))
 
-        job = await asyncio.to_thread(load, self.client, self.host.ipfs, job_id, tag=f"training/{job_id}")
-        speed = await asyncio.to_thread(self._check_and_measure, job)
+        tag = f"training/{job_id}"
+        await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
+        await asyncio.to_thread(pin_inputs, self.host.ipfs, spec, tag)
+        speed = await asyncio.to_thread(self._check_and_measure, job, sandbox)
         release_freed_memory()
         if is_new and self.options.job_id is None:
             min_pay = self.options.least_hourly_pay(self.client.currency)
@@ -149,8 +199,8 @@ class JobFinder:
         text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
         self.report(Benchmark(text, samples_per_s=round(speed, 1)))
         if remote:
-            await remote.prepare(job)
-        return ChosenJob(job, speed)
+            await remote.prepare(sandbox)
+        return speed
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
         """Check a job's terms, the stake and the disk, and return the bytes of the job's inputs that are missing."""
@@ -161,35 +211,35 @@ class JobFinder:
         disk.require_room(self.host.store, trainer_disk_bytes(spec, inputs.nbytes), inputs)
         return inputs.missing_bytes(self.host.store)
 
-    def _check_and_measure(self, job: TrainingJob) -> float:
+    def _check_and_measure(self, job: StoredJob, sandbox: JobSandbox) -> float:
         """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
         worker = self.options.worker
-        # Building the model runs the self-test of its device.
-        model = profiler.build_model_within_memory(
-            job.program, worker.device, worker.memory_limit, threads=worker.threads
-        )
-        check_first_gradient(model, job.samples)
-        return profiler.measure(model, job.samples)
+        model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
+        check_first_gradient(model, samples)
+        return profiler.measure(model, samples, worker.cpu_limit)
+
+    def _forming_jobs(self) -> set[int]:
+        history = self.client.history
+        opened = {event.job_id for event in history.find(TrainingOpened)}
+        return {job_id for job_id in opened if job_state(history, job_id).state is State.FORMING}
 
     async def _prefetch(self) -> NoReturn:
-        """Load the kernels and download jobs while their committees form, until canceled.
+        """Start a sandbox and download jobs while their committees form, until canceled.
 
         Graphs and samples are only stored, not parsed. The node's duties unpin those of a job that is never joined.
         """
-        history = self.client.history
         tried: set[int] = set()
         allowance = PREFETCH_BYTES
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            opened = {event.job_id for event in history.find(TrainingOpened)} - tried
-            forming = [job_id for job_id in opened if job_state(history, job_id).state is State.FORMING]
+            forming = self._forming_jobs() - tried
             if not forming or self.options.availability.current_pause_reason():
                 continue
             job_id = max(forming)
             tried.add(job_id)
             tag = f"training/{job_id}"
             try:
-                await asyncio.to_thread(self_test.check, "cpu")
+                await asyncio.to_thread(self._spare.warm_up)
                 spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
                 size = await asyncio.to_thread(input_bytes, self.host.ipfs, spec)
                 inputs = disk.Inputs.of(spec, size)

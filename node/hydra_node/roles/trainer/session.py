@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property, partial
 from typing import Any
@@ -34,6 +34,7 @@ from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.journal import Activity, Journal, JournalStatus, PeerJournals, protocol_of, serve_journal
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
@@ -60,7 +61,7 @@ class GaveUp(Enum):
     """Why a trainer has stopped working on an unfinished job."""
 
     STALLED = auto()
-    INVALID_DATA = auto()
+    DROPPED = auto()
 
 
 @dataclass
@@ -71,6 +72,7 @@ class _Participation:
         head: The head when it began.
         steps: The number of steps that the journal reaches.
         is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
+        has_successors: Whether the swarm went on without this trainer. It is set when `swarm` is released.
         checkpoint: The state at the head with its place in the log, until the swarm takes it over.
         state_digest: The digest of the workload's state, if that is the attempt's first.
         records: The digest of each uncertified step.
@@ -81,6 +83,7 @@ class _Participation:
     steps: int = 0
     is_founding: bool = False
     is_active: bool = False
+    has_successors: bool = False
     checkpoint: bytearray | None = None
     state_digest: bytes = b""
     swarm: Collective | None = None
@@ -111,6 +114,7 @@ class TrainingSession:
         self._sources = PeerJournals(host, self._protocol, self._spec)
         self._grace = grace_seconds(self._spec, chosen.samples_per_s)
         self._low_share = LowShareMonitor(host.peer_id)
+        self._sandbox = chosen.sandbox
         self._loaded: TrainingWorkload | None = None
         self._loaded_under = options.worker
         self._part = _Participation(Head())
@@ -138,20 +142,35 @@ class TrainingSession:
 
     @contextlib.asynccontextmanager
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
-        """Build the model, and offer to take part in attempts while the context is active."""
+        """Open the job in its sandbox, and offer to take part in attempts while the context is active."""
+        self._samples_per_s *= worker.cpu_limit / self._loaded_under.cpu_limit  # the owner may have changed it
+        self._grace = grace_seconds(self._spec, self._samples_per_s)
+        self._loaded_under = worker
         job = self._job
-        self._loaded_under = self._options.worker
-        with metrics.Metrics(self._folder) as log:
-            observer = partial(self._observe, log)
+        remote = self._options.remote
+        sandbox = self._sandbox
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self.unload)
+            model, samples = await asyncio.to_thread(sandbox.open, self._host.ipfs, job.spec, worker)
+            if remote:
+                worker = replace(worker, remote=await stack.enter_async_context(remote.serving(job, sandbox)))
+            observer = partial(self._observe, stack.enter_context(metrics.Metrics(self._folder)))
             self._loaded = await asyncio.to_thread(
-                self._options.workload, job.program, job.samples, self._host.peer_id, options=worker, observer=observer
+                self._options.workload, model, samples, self._host.peer_id, options=worker, observer=observer
             )
-            try:
-                with self._loaded:
-                    yield
-            finally:
-                self._loaded = None
-                self._part.is_active = False
+            # The sandbox closes first, since the workload waits for its thread, which may be waiting for a gradient.
+            with self._loaded, sandbox:
+                yield
+
+    def unload(self) -> None:
+        """End the sandbox, and let go of everything that has the model's size."""
+        self._sandbox.close()
+        self._sandbox = JobSandbox()
+        self._loaded = None
+        part = self._part
+        part.has_successors = self._has_successors()
+        part.swarm = part.checkpoint = None
+        part.is_active = False
 
     async def wait_for_attempt(self) -> bool:
         """Wait until the committee has begun an attempt that admits this trainer. Return False if it may not train."""
@@ -172,7 +191,7 @@ class TrainingSession:
         part = self._part
         head = part.head
         threads = self._options.worker.threads
-        state = await asyncio.to_thread(self._journal.rebuild, self._job.program, head.step, head.state, threads)
+        state = await asyncio.to_thread(self._journal.rebuild, self._workload.program, head.step, head.state, threads)
         if state is None and part.is_founding:
             state = await self._download_state(head, threads)
         if state is None:
@@ -225,9 +244,7 @@ class TrainingSession:
 
     async def hand_over(self) -> bool:
         """Wait a while for a certificate, unless other members hold this trainer's steps. Return if they are safe."""
-        view = self._part.swarm.view if self._part.swarm is not None else None
-        has_successors = view is not None and self._host.peer_id not in view.members
-        if has_successors or self._has_restarted():
+        if self._has_successors() or self._has_restarted():
             return True
 
         def is_certified() -> bool:
@@ -260,6 +277,12 @@ class TrainingSession:
         monitor = self._monitor
         return not monitor.is_closed and self._host.peer_id in monitor.active and monitor.head.step < self._spec.steps
 
+    def _has_successors(self) -> bool:
+        swarm = self._part.swarm
+        if swarm is None:
+            return self._part.has_successors
+        return swarm.view is not None and self._host.peer_id not in swarm.view.members
+
     def _has_restarted(self) -> bool:
         return self._monitor.head.restarts != self._part.head.restarts
 
@@ -288,7 +311,7 @@ class TrainingSession:
 
         async def download() -> TrainState | None:
             while True:
-                program = self._job.program
+                program = self._workload.program
                 state = await self._sources.download_state(program, head.step, head.state, self._journal, threads)
                 if state is not None:
                     return state

@@ -5,8 +5,10 @@ import faulthandler
 import os
 import pkgutil
 import sys
+import time
 import traceback
 from pathlib import Path
+from typing import IO
 
 from hydra_node.errors import HydraError, printable
 from hydra_node.system import allocator, logs
@@ -25,12 +27,21 @@ def main(parent: int) -> None:
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     with contextlib.suppress(EOFError, BrokenPipeError):  # the parent has ended
         while True:
-            request = wire.decode(wire.receive(sys.stdin.buffer), wire.Request)
-            # This timer needs neither the parent nor the GIL, so an orphan ends on every platform.
-            faulthandler.dump_traceback_later(request.seconds + _GRACE_SECONDS, exit=True)
-            reply = _answer(request)
-            faulthandler.cancel_dump_traceback_later()
-            wire.send(replies, reply)
+            _serve_one(replies)
+
+
+def _serve_one(replies: IO[bytes]) -> None:
+    """Answer the next request. Its arrays are freed before another one arrives."""
+    message, given = wire.receive(sys.stdin.buffer)
+    request = wire.decode(message, wire.Request)
+    if request.seconds is not None:
+        # This timer needs neither the parent nor the GIL, so an orphan ends on every platform.
+        faulthandler.dump_traceback_later(request.seconds + _GRACE_SECONDS, exit=True)
+    returned: wire.Arrays = []
+    outcome = _answer(request, given, returned)
+    faulthandler.cancel_dump_traceback_later()
+    cpu_time = wire.CpuTime(time.process_time(), os.times().user)
+    wire.send(replies, wire.Reply(outcome, cpu_time), returned)
 
 
 def _confine(parent: int) -> None:
@@ -44,12 +55,12 @@ def _confine(parent: int) -> None:
             Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
 
 
-def _answer(request: wire.Request) -> wire.Reply:
+def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) -> wire.Outcome:
     try:
         function = pkgutil.resolve_name(request.function)
         types = wire.annotations_of(function)
-        arguments = {name: wire.decode(value, types[name]) for name, value in request.arguments.items()}
-        return wire.Returned(wire.encode(function(**arguments)))
+        arguments = {name: wire.decode(value, types[name], given) for name, value in request.arguments.items()}
+        return wire.Returned(wire.encode(function(**arguments), returned))
     except HydraError as error:
         return wire.Raised.of(error)
     except BaseException as error:  # noqa: BLE001  the parent reports it; a panic in Rust is not an Exception

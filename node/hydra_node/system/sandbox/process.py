@@ -16,8 +16,10 @@ import os
 import re
 import subprocess
 import sys
+import threading
 import time
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
+from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Self, TypeVar
 
@@ -29,7 +31,8 @@ from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import wire
 
 POLL_SECONDS = 0.05
-MAX_REPLY_BYTES = 256 << 20
+STUCK_SECONDS = 1800.0  # without any use of the CPU
+MAX_REPLY_BYTES = 256 << 20  # apart from arrays, which are bounded by the limit on memory
 MAX_IDLE_CHILDREN = 2
 MAX_IDLE_BYTES = 1 << 30
 
@@ -49,97 +52,159 @@ class CouldNotCheckError(HydraError):
     """A sandbox crashed or was killed. This machine may be the cause, so it proves nothing about the input."""
 
 
+class LimitExceededError(CouldNotCheckError):
+    """A sandbox was killed because of its time or its memory."""
+
+
+class Clock(Enum):
+    """What a limit on time counts."""
+
+    WALL = auto()
+    CPU = auto()
+    """All threads' time in user mode. It stands still while the machine sleeps, swaps or runs other programs."""
+
+
 class CallLimits(NamedTuple):
-    """The wall-clock `seconds` of a call, and the resident `memory` of its process in bytes. Both include imports."""
+    """The `seconds` of a call on a `clock`, and the resident `memory` of its process in bytes. Both include imports."""
 
     seconds: float
     memory: int
+    clock: Clock = Clock.WALL
 
 
-class _Child:
-    """A running child, and the thread that waits for its pipes."""
+class Child:
+    """One running sandbox process, for blocking code. Create it with `start`, and end it with `kill`.
 
-    def __init__(self, process: subprocess.Popen[bytes], environment: dict[str, str]) -> None:
+    Attributes:
+        cpu_time: What it had used by the end of its last call.
+        threads: One watches the limits of a call. An event loop makes its calls in the other.
+    """
+
+    def __init__(
+        self, process: subprocess.Popen[bytes], environment: dict[str, str], threads: ThreadPoolExecutor
+    ) -> None:
         self.process = process
         self.environment = environment
-        self._thread = ThreadPoolExecutor(1, "sandbox")
+        self.threads = threads
+        self.cpu_time = wire.CpuTime()
+        self._check_at = 0.0
+        self._calling = threading.Lock()
 
     @classmethod
-    def start(cls, environment: dict[str, str]) -> Self:
+    def start(cls) -> Self:
+        """Start a process whose environment holds no secrets."""
         command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()))
-        process = spawn(command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        return cls(process, environment)
+        environment = _environment()
+        threads = ThreadPoolExecutor(2, "sandbox")
+        # Linux kills the child with the thread that started it, and the caller's may end too soon.
+        started = threads.submit(spawn, command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        return cls(started.result(), environment, threads)
 
     def memory(self) -> int:
         """Return its resident bytes."""
         try:
             return psutil.Process(self.process.pid).memory_info().rss
-        except psutil.NoSuchProcess:
+        except (psutil.NoSuchProcess, psutil.AccessDenied):  # the latter while it exits
             return 0
 
-    async def ask(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
-        """Return the outcome of a call. After any exception, the child must be killed."""
-        deadline = time.monotonic() + limits.seconds
-        outcome = asyncio.wrap_future(self._thread.submit(self._exchange, call, limits.seconds))
-        try:
-            while not outcome.done():
-                if time.monotonic() > deadline:
-                    raise CouldNotCheckError(f"it took more than {limits.seconds:,.0f} s")
-                # Not a limit on allocations: a decoder might report a failed one as a malformed input.
-                if self.memory() > limits.memory:
-                    raise CouldNotCheckError(f"it took more than {limits.memory / 1e6:,.0f} MB of memory")
-                await asyncio.wait([outcome], timeout=POLL_SECONDS)
-            return outcome.result()
-        finally:
-            outcome.cancel()
+    def ask(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
+        """Return the result of a call, or the HydraError that it raised. See `Sandbox.call` for the arguments.
 
-    def kill(self) -> Future[None]:
-        """Kill it. The result completes once its memory is free."""
+        Raises:
+            CouldNotCheckError: The child has failed, and must be killed.
+        """
+        with self._calling:
+            if self.process.poll() is not None:
+                raise CouldNotCheckError(f"its process ended with status {self.process.returncode}")
+            answered = threading.Event()
+            watching = self.threads.submit(self._watch, limits, self.cpu_time.user, answered)
+            try:
+                return self._exchange(call, limits)
+            finally:
+                answered.set()
+                watching.result()  # if it has killed the child, its error says why
+
+    def kill(self) -> None:
+        """Kill it, and wait until its memory is free. Any thread may do so, also during a call."""
         self.process.kill()
-        reaped = self._thread.submit(self._reap)
-        self._thread.shutdown(wait=False)
-        return reaped
-
-    def _reap(self) -> None:
         self.process.wait()
-        for pipe in filter(None, (self.process.stdin, self.process.stdout)):
-            with contextlib.suppress(OSError):  # closing tries to send the rest of a request
-                pipe.close()
+        with self._calling:
+            self.threads.shutdown(wait=False)
+            for pipe in filter(None, (self.process.stdin, self.process.stdout)):
+                with contextlib.suppress(OSError):  # closing tries to send the rest of a request
+                    pipe.close()
 
-    def _exchange(self, call: partial[T], seconds: float) -> T | wire.Raised:
+    def _watch(self, limits: CallLimits, cpu_started: float, answered: threading.Event) -> None:
+        started = time.monotonic()
+        seconds = stuck_seconds = 0.0
+        # The schedule of checks spans calls, so that short calls neither pay for one each nor escape them all.
+        while not answered.wait(max(0.0, self._check_at - time.monotonic())):
+            now = time.monotonic()
+            self._check_at = now + POLL_SECONDS
+            earlier = seconds
+            seconds = now - started if limits.clock is Clock.WALL else self._user_seconds() - cpu_started
+            # Counted in checks, which a sleeping machine does not make.
+            stuck_seconds = stuck_seconds + POLL_SECONDS if seconds == earlier else 0.0
+            failure = self._failure(limits, seconds, stuck_seconds)
+            if failure is not None:
+                self.process.kill()
+                raise failure
+
+    def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> CouldNotCheckError | None:
+        if seconds > limits.seconds:
+            unit = "s" if limits.clock is Clock.WALL else "s of CPU time"
+            return LimitExceededError(f"it took more than {limits.seconds:,.0f} {unit}")
+        # Not a limit on allocations: a decoder might report a failed one as a malformed input.
+        if self.memory() > limits.memory:
+            return LimitExceededError(f"it took more than {limits.memory / 1e6:,.0f} MB of memory")
+        if stuck_seconds > STUCK_SECONDS:
+            return CouldNotCheckError(f"its process did nothing for {STUCK_SECONDS:,.0f} s")
+        return None
+
+    def _user_seconds(self) -> float:
+        try:
+            return psutil.Process(self.process.pid).cpu_times().user
+        except (psutil.NoSuchProcess, psutil.AccessDenied):
+            return 0.0
+
+    def _exchange(self, call: partial[T], limits: CallLimits) -> T | wire.Raised:
         assert self.process.stdin is not None and self.process.stdout is not None
         name = f"{call.func.__module__}:{call.func.__qualname__}"
         bound = inspect.signature(call.func).bind(*call.args, **call.keywords)
-        arguments = {parameter: wire.encode(value) for parameter, value in bound.arguments.items()}
+        given: wire.Arrays = []
+        arguments = {parameter: wire.encode(value, given) for parameter, value in bound.arguments.items()}
+        wall_seconds = limits.seconds if limits.clock is Clock.WALL else None
         try:
-            wire.send(self.process.stdin, wire.Request(name, arguments, seconds))
-            reply: wire.Reply = wire.decode(wire.receive(self.process.stdout, MAX_REPLY_BYTES), wire.Reply)
-            if isinstance(reply, wire.Returned):
-                result: T = wire.decode(reply.value, wire.annotations_of(call.func)["return"])
+            wire.send(self.process.stdin, wire.Request(name, arguments, wall_seconds), given)
+            message, returned = wire.receive(self.process.stdout, MAX_REPLY_BYTES, limits.memory)
+            reply: wire.Reply = wire.decode(message, wire.Reply)
+            self.cpu_time = reply.cpu_time
+            outcome = reply.outcome
+            if isinstance(outcome, wire.Returned):
+                result: T = wire.decode(outcome.value, wire.annotations_of(call.func)["return"], returned)
                 return result
         except (EOFError, OSError):
             raise CouldNotCheckError(f"its process ended with status {self.process.wait()}") from None
         except (msgspec.DecodeError, RecursionError) as error:
             raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
-        if isinstance(reply, wire.Crashed):
-            _log.warning("%s failed in its sandbox: %s", name, reply.traceback)
-            raise CouldNotCheckError(f"it failed with {reply.name}")  # may be published, so no paths or URLs
-        return reply
+        if isinstance(outcome, wire.Crashed):
+            _log.warning("%s failed in its sandbox: %s", name, outcome.traceback)
+            raise CouldNotCheckError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
+        return outcome
 
 
-_idle: list[_Child] = []
+_idle: list[Child] = []
 """Children that have never failed. They are used again, because importing the libraries takes seconds."""
 
 
 class Sandbox:
     """One child at a time, which starts with the first call and is replaced after it was killed.
 
-    Calls take turns, and each finds what earlier ones have cached in the same child. On Linux, the child dies with the
-    thread whose event loop started it.
+    Calls take turns, and each finds what earlier ones have cached in the same child.
     """
 
     def __init__(self) -> None:
-        self._child: _Child | None = None
+        self._child: Child | None = None
         self._turn = asyncio.Lock()
 
     async def call(self, call: partial[T], limits: CallLimits) -> T:
@@ -157,9 +222,10 @@ class Sandbox:
             child = self._child or _obtain_child()
             self._child = None
             try:
-                outcome = await child.ask(call, limits)
+                outcome = await asyncio.wrap_future(child.threads.submit(child.ask, call, limits))
             except BaseException:
-                await asyncio.shield(asyncio.wrap_future(child.kill()))
+                child.process.kill()  # which frees its threads
+                await asyncio.shield(asyncio.wrap_future(child.threads.submit(child.kill)))
                 raise
             self._child = child
         if isinstance(outcome, wire.Raised):
@@ -186,21 +252,27 @@ class Sandbox:
 
 def call_once(call: partial[T], limits: CallLimits) -> T:
     """Like `Sandbox.call` for blocking code. No process remains."""
-    sandbox = Sandbox()
-    with ThreadPoolExecutor(1) as thread:  # the caller's thread may already run an event loop
-        try:
-            return thread.submit(asyncio.run, sandbox.call(call, limits)).result()
-        finally:
-            sandbox.close(reuse=False)
+    child = _obtain_child()
+    try:
+        outcome = child.ask(call, limits)
+    finally:
+        child.kill()
+    if isinstance(outcome, wire.Raised):
+        raise outcome.error()
+    return outcome
 
 
-def _obtain_child() -> _Child:
+def _environment() -> dict[str, str]:
     environment = {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
     # The child must run the same code as this process. An empty entry would be the current directory.
     environment["PYTHONPATH"] = os.pathsep.join(filter(None, sys.path))
+    return environment
+
+
+def _obtain_child() -> Child:
     while _idle:
         child = _idle.pop()
-        if child.process.poll() is None and child.environment == environment:
+        if child.process.poll() is None and child.environment == _environment():
             return child
         child.kill()
-    return _Child.start(environment)
+    return Child.start()

@@ -19,9 +19,10 @@ from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import HydraError
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
-from hydra_node.protocol.jobs.job import TrainingJob
-from hydra_node.web.gateway import protocol
-from hydra_node.web.gateway.download import Download, check_fits, prepare_download
+from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.sandbox import JobSandbox
+from hydra_node.web.gateway import protocol, sandboxed
+from hydra_node.web.gateway.download import MAX_MEMORY_BYTES, Download
 from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path, saved_jobs
 from hydra_node.web.gateway.payouts import read_transfers
 from hydra_node.web.gateway.pool import Browser, BrowserAssignment, BrowserPool
@@ -69,7 +70,7 @@ class _Connection:
 
 @dataclass(eq=False)
 class _Offer:
-    job: TrainingJob
+    job: StoredJob
     download: Download
     pool: BrowserPool
     connections: list[_Connection] = field(default_factory=list)
@@ -109,16 +110,23 @@ class ComputeService:
         if not spec.browser_wait:
             raise HydraError("the job does not admit browsers", remedy="train it with stake-and-train")
 
-    async def prepare(self, job: TrainingJob) -> None:
-        await asyncio.to_thread(check_fits, job.program)
+    async def prepare(self, sandbox: JobSandbox) -> None:
+        await asyncio.to_thread(sandbox.read, partial(sandboxed.check_fits))
 
     @contextlib.asynccontextmanager
-    async def serving(self, job: TrainingJob) -> AsyncIterator[RemoteGradient]:
+    async def serving(self, job: StoredJob, sandbox: JobSandbox) -> AsyncIterator[RemoteGradient]:
+        summary, parts = await asyncio.to_thread(sandbox.convert, partial(sandboxed.prepare_download), MAX_MEMORY_BYTES)
+        download = Download(summary, {name: part.data for name, part in parts.items()})
+        async with self.offering(job, download) as remote:
+            yield remote
+
+    @contextlib.asynccontextmanager
+    async def offering(self, job: StoredJob, download: Download) -> AsyncIterator[RemoteGradient]:
+        """Like `serving`, once the job's files are prepared."""
         path = ledger_path(self._folder, job.job_id)
         terms = LedgerState(str(job.terms.rate_per_sample), str(job.terms.stake), self._options.commission)
         certified_samples = partial(self._certified_samples, job.job_id)
         ledger = await asyncio.to_thread(WageLedger.open, path, terms, certified_samples, self._options.check_rate)
-        download = await asyncio.to_thread(prepare_download, job.program)
         offer = self._offer = _Offer(job, download, BrowserPool(job.spec, ledger))
         try:
             yield offer.pool.gradient

@@ -42,7 +42,7 @@ class Scene:
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
-    async with served(job_program(), DATA, tmp_path) as gateway, aiohttp.ClientSession() as http:
+    async with served(job_program(), tmp_path) as gateway, aiohttp.ClientSession() as http:
         yield Scene(gateway, http, FlatModel.of(job_program()))
 
 

@@ -12,6 +12,7 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import BannedError, Trainer
 from hydra_node.roles.trainer.monitor import JobMonitor
@@ -49,9 +50,10 @@ def make_trainer(
     monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
     monkeypatch.setattr(JobMonitor, "until_ended", forever)
     monkeypatch.setattr(Trainer, "_join", AsyncMock())
-    job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9), program=None, samples=None)
+    monkeypatch.setattr(JobSandbox, "open", lambda *_: (None, None))
+    job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9))
     job.terms = TrainingTerms(1, 1000, 9, 1)
-    chosen = ChosenJob(job, 100.0)
+    chosen = ChosenJob(job, 100.0, JobSandbox())
     options = replace(options, workload=lambda *_, **__: MagicMock(omitted=0))
     trainer = Trainer(
         MagicMock(peer_id="me"),

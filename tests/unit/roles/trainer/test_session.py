@@ -15,6 +15,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_node.protocol.jobs.journal import Journal, step_file
+from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer import session as sessions
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -35,7 +36,9 @@ def session(tmp_path: Path) -> TrainingSession:
     job: Any = SimpleNamespace(
         job_id=7, terms=TrainingTerms(1, 1000, 40, 1), spec=digits_program(steps=40, global_batch=20).spec
     )
-    session = TrainingSession(MagicMock(peer_id="a"), monitor, ChosenJob(job, 100), TrainerOptions(tmp_path))
+    session = TrainingSession(
+        MagicMock(peer_id="a"), monitor, ChosenJob(job, 100, JobSandbox()), TrainerOptions(tmp_path)
+    )
     session._part = sessions._Participation(BEGUN)
     return session
 
