@@ -285,7 +285,8 @@ class Trainer:
                 yield
         except JOB_FAULTS as error:
             await self._drop(str(error))
-        release_freed_memory()
+        # Not at once: until this task next waits, a failure's traceback still refers to the model.
+        asyncio.get_running_loop().call_soon(release_freed_memory)
 
     async def _drop(self, reason: str) -> None:
         """Stop training for good. This trainer stays online, to claim the pay for its earlier work."""

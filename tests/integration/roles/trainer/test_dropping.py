@@ -67,11 +67,12 @@ async def test_earlier_work_is_paid_even_after_a_restart(
         opened.clear()
         await job.train("ann")
         await job.until(lambda: len(ann.reported("left")) == 2, "the restart")
+        assert not opened
+        monkeypatch.undo()  # closing the accounts verifies the job
         await job.skip_to(job_state(job.sponsor.history, job_id).work_end)
         await close_accounts(job)
         assert ann.reported("done")[0]["claimed_wei"] == steps * job.job.spec.global_batch * RATE
         assert unallocated_stake(job.client("ann")) == STAKE
-        assert not opened
 
 
 async def test_a_job_that_runs_away_at_once_is_neither_joined_nor_tried_again(
