@@ -11,8 +11,10 @@ import logging
 import sys
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from contextvars import copy_context
+from functools import partial
 
 import msgspec
 import numpy as np
@@ -152,6 +154,11 @@ MAX_INLINE_BYTES = 64 * 1024
 OnCommit = Callable[[CommittedStep], None]
 
 
+def _step_of(reference: weakref.ref[Member]) -> int | None:
+    member = reference()
+    return member.log.step if member is not None and member.log else None
+
+
 class Collective:
     """Fault-tolerant all-reduce over a swarm with elastic membership. Use one instance per swarm and node.
 
@@ -286,7 +293,8 @@ class Collective:
         context.state_digest = self._state_digest = state_digest
         context.synced = self._has_state = has_state
         context.constraints = self._workload.constraints if has_state else None
-        bind_context(step=lambda: self._member.log.step if self._member.log else None)
+        # Timers and connections inherit the context and outlast the swarm. They must not keep its vectors alive.
+        bind_context(step=partial(_step_of, weakref.ref(self._member)))
         self._log_context = copy_context()
         undo = [self._node.handle(self._protocol, self._receive), self._node.on_disconnect(self._disconnected)]
         self._loop = asyncio.get_running_loop()
