@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from ipaddress import ip_address
 from pathlib import Path
 
 from hydra_node.chain.amounts import format_coin
@@ -22,11 +21,13 @@ from hydra_node.client.session import Session
 from hydra_node.compute.exact import devices, graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_public
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import DialBackResult, PeerNode, PeerOptions
+from hydra_node.p2p.nat.hole_punching import seems_symmetric
+from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.protocol.jobs import rendezvous
 from hydra_node.system import extras, terminal
 
@@ -190,7 +191,8 @@ async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(address.host for address in start))
-        async with PeerNode.start(Identity.generate(), host, port, options=PeerOptions(client_mode=True)) as node:
+        options = PeerOptions(client_mode=True)
+        async with PeerNode.start(Identity.generate(), host, port, start, options=options) as node:
             assert node.address is not None
             port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
             return [port_found, *await _check_peers(node, start)]
@@ -202,36 +204,71 @@ async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding
     """Check that the bootstrap peers respond and can dial this node back."""
     if not start:
         return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
-    answers = await asyncio.gather(*(node.request_dial_back(address) for address in start), return_exceptions=True)
-    seen = [answer for answer in answers if isinstance(answer, DialBackResult)]
+    answers = await asyncio.gather(*map(_visit, start))
+    usable = [answer for answer in answers if isinstance(answer, PeerAddress)]
     failures = [str(answer) for answer in answers if isinstance(answer, PeerError)]
-    found = f"{len(seen)} of {len(start)} responded"
-    if not seen:
+    found = f"{len(usable)} of {len(start)} responded"
+    if not usable:
         return [Finding("peers", found, "; ".join(failures))]
-    found = "; ".join([found, *failures])
-    assert node.address is not None
-    if ip_address(node.address.host).is_loopback:
-        return [Finding("peers", found), Finding("reachable", "from this machine only; see --listen")]
-    reached = [answer.host for answer in seen if not answer.failure]
-    if reached:
-        return [Finding("peers", found), Finding("reachable", f"directly at {reached[0]} port {node.address.port}")]
-    pairs = zip(start, answers, strict=True)
-    relays = [address for address, answer in pairs if isinstance(answer, DialBackResult) and answer.relays]
-    return [Finding("peers", found), await _check_relays(node, relays, seen[0].failure)]
+    peers = Finding("peers", "; ".join([found, *failures]))
+    if is_loopback(node.host):
+        return [peers, Finding("reachable", "from this machine only; see --listen")]
+    reachable = await _check_reachable(node, usable)
+    return [peers, await _check_udp(node, usable), reachable]
 
 
-async def _check_relays(node: PeerNode, relays: list[PeerAddress], direct_failure: str) -> Finding:
-    """Check that a second node can connect to an undialable one through a relay."""
+async def _visit(entry: PeerAddress) -> PeerAddress | PeerError:
+    try:
+        return await check_bootstrap_peer(entry)
+    except PeerError as error:
+        return error
+
+
+async def _check_udp(node: PeerNode, peers: list[PeerAddress]) -> Finding:
+    """Check that the peers that respond over TCP also do over UDP."""
+    await node.dht.wait_first_attempt()
+    if any(is_public(address.host) for address in peers) and not node.dht.hears_udp:
+        return Finding("udp", "UDP is blocked, so this node finds peers over TCP, which is slower")
+    if not node.dht.contacts:
+        return Finding("udp", "", f"UDP is blocked on the way to {peers[0].endpoint}; allow it in both firewalls")
+    return Finding("udp", "peers respond over UDP")
+
+
+async def _check_reachable(node: PeerNode, peers: list[PeerAddress]) -> Finding:
+    """Try what a running node tries: its own port, a port on the router, and then the relays."""
     assert node.address is not None
-    remedy = f"forward port {node.address.port} (TCP and UDP) in your router and firewall, and keep it with --listen"
+    reachability = node.reachability
+    await reachability.observe(peers)
+    if await reachability.map_port():
+        await reachability.observe(peers)
+    if reachability.confirmed:
+        return Finding("reachable", reachability.describe())
+
+    obstacle = reachability.obstacle()
+    remedy = f"forward port {node.address.port} (TCP and UDP) in each router and firewall, and keep it with --listen"
+    ipv4_observers = [report.at for report in reachability.reports if not report.at.endpoint.is_ipv6]
+    try:
+        relay = await _working_relay(node)
+        symmetric = bool(ipv4_observers) and await seems_symmetric(ipv4_observers)
+    except (PeerError, OSError) as error:
+        problem = f"{obstacle}, and {error}; {remedy}, or add a peer that relays with --bootstrap"
+        return Finding("reachable", "not at all", problem)
+    if symmetric:
+        cause = f"{obstacle}, and the router seems to be a symmetric NAT, which defeats hole punching over IPv4"
+        return Finding("reachable", f"through the relay {relay}; {cause}; to be reached directly, {remedy}")
+    return Finding("reachable", f"by hole punching, or else through the relay {relay}; {obstacle}")
+
+
+async def _working_relay(node: PeerNode) -> PeerAddress:
+    """Return a relay through which a second node can connect to an undialable one. Raises PeerError."""
+    relays = [report.at for report in node.reachability.reports if report.result.relays]
     failure = "no peer offers to relay"
-    async with PeerNode.start(Identity.generate(), node.host, options=PeerOptions(client_mode=True)) as caller:
+    async with PeerNode.start(Identity.generate(), options=PeerOptions(client_mode=True)) as caller:
         for relay in relays:
             try:
                 await caller.connect(relay.circuit_to(node.peer_id))
             except PeerError as error:
                 failure = error.what
             else:
-                return Finding("reachable", f"through the relay {relay}; to be reached directly, {remedy}")
-    problem = f"{direct_failure}, and {failure}; {remedy}, or add a peer that relays with --bootstrap"
-    return Finding("reachable", "not at all", problem)
+                return relay
+    raise PeerError(failure)

@@ -1,25 +1,51 @@
 """Peer addresses: their multiaddr form, and their IP addresses on a socket of either family.
 
 The DHT listens on the same port number over UDP. A peer that is not directly dialable advertises a circuit relay
-address: `/ip4/198.51.100.7/tcp/4001/p2p/RELAY/p2p-circuit/p2p/PEER`.
+address: `/ip4/198.51.100.7/tcp/4001/p2p/RELAY/p2p-circuit/p2p/PEER`. A bootstrap peer may have a name:
+`/dns/peer.example.org/tcp/4001/p2p/PEER`.
 
-Such sockets use IPv4-mapped addresses (::ffff:192.0.2.1), which are converted at the socket boundary.
+Dual-stack sockets use IPv4-mapped addresses (::ffff:192.0.2.1), which are converted at the socket boundary.
 """
 
+import asyncio
+import re
 import socket
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Self
+from typing import Annotated, NamedTuple, Self
 
-from hydra_node.p2p.errors import InvalidAddressError, InvalidPeerIdError
+import msgspec
+import psutil
+
+from hydra_node.p2p.errors import InvalidAddressError, InvalidPeerIdError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId, parse_peer_id
 
 # Peer addresses in multiaddr form: `/ip4/127.0.0.1/tcp/4001/p2p/12D3KooW...`.
 
 
+ANY_IPV4 = "0.0.0.0"  # noqa: S104  used only once a peer is remote
 MAX_ADDRESS_TEXT = 256
-_FORM = "/ip4/ADDRESS/tcp/PORT/p2p/PEER (or ip6)"
+_FORM = "/ip4/ADDRESS/tcp/PORT/p2p/PEER (or ip6, or dns with a name)"
+_DNS_FAMILIES = {"dns", "dns4", "dns6"}
+_FAMILIES = {"ip4", "ip6", *_DNS_FAMILIES}
+# The last label starts with a letter, because resolvers read names such as 127.1 as IP addresses.
+_DNS_NAME = re.compile(r"([a-z0-9][a-z0-9_-]{0,62}\.)*[a-z][a-z0-9_-]{0,62}")
+MAX_HOSTS_PER_FAMILY = 2
+
+
+class Endpoint(NamedTuple):
+    """An IP address and a port."""
+
+    host: Annotated[str, msgspec.Meta(max_length=45)]
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
+
+    @property
+    def is_ipv6(self) -> bool:
+        return ":" in self.host
+
+    def __str__(self) -> str:
+        return f"[{self.host}]:{self.port}" if self.is_ipv6 else f"{self.host}:{self.port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +53,7 @@ class PeerAddress:
     """A dialable address of a peer. `str()` returns its multiaddr.
 
     Attributes:
-        host: IPv4 or IPv6 literal.
+        host: IPv4 or IPv6 literal, or the DNS name of a bootstrap peer.
         port: TCP and UDP port, 1 to 65535.
         peer_id: The peer to connect to.
         relay: The relay to connect through, if any. `host` and `port` are then the relay's.
@@ -52,7 +78,7 @@ class PeerAddress:
             raise InvalidAddressError(f"peer address too long: {len(text)} characters", expected=_FORM)
         direct, circuit, peer = text.partition("/p2p-circuit/p2p/")
         parts = direct.split("/")
-        if len(parts) != 7 or parts[0] or parts[1] not in {"ip4", "ip6"} or parts[3::2] != ["tcp", "p2p"]:
+        if len(parts) != 7 or parts[0] or parts[1] not in _FAMILIES or parts[3::2] != ["tcp", "p2p"]:
             raise InvalidAddressError(f"{text!r} is not a peer address", expected=_FORM)
         host = _parse_host(parts[1], parts[2])
         try:
@@ -65,8 +91,19 @@ class PeerAddress:
 
     def __str__(self) -> str:
         family = "ip6" if ":" in self.host else "ip4"
+        if is_name(self.host):
+            family = "dns"
         end = f"/p2p-circuit/p2p/{self.peer_id}" if self.relay else ""
         return f"/{family}/{self.host}/tcp/{self.port}/p2p/{self.relay or self.peer_id}{end}"
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The host and port to dial."""
+        return Endpoint(self.host, self.port)
+
+    async def resolve(self) -> list[Self]:
+        """Return this address with each IP address of its host. Raises like `resolve_host`."""
+        return [replace(self, host=host) for host in await resolve_host(self.host)]
 
     @property
     def route(self) -> tuple[PeerId, str, PeerId | None]:
@@ -86,6 +123,10 @@ def parse_port(text: str) -> int:
 
 
 def _parse_host(family: str, text: str) -> str:
+    if family in _DNS_FAMILIES:
+        if not is_name(text.lower()):
+            raise InvalidAddressError(f"{text!r} is not a DNS name", expected="a name such as peer.example.org")
+        return text.lower()
     kind = IPv4Address if family == "ip4" else IPv6Address
     try:
         host = ip_address(text)
@@ -97,9 +138,62 @@ def _parse_host(family: str, text: str) -> str:
     return str(host)
 
 
+def is_name(host: str) -> bool:
+    """Return whether a host is a DNS name."""
+    return _DNS_NAME.fullmatch(host) is not None
+
+
+async def resolve_host(host: str) -> list[str]:
+    """Return the IP addresses of a name or literal. IPv4 comes first, since nearly every peer has it.
+
+    Raises:
+        PeerUnreachableError: The name cannot be resolved.
+    """
+    if not is_name(host):
+        return [host]
+    try:
+        answers = await asyncio.to_thread(socket.getaddrinfo, host, None, type=socket.SOCK_STREAM)
+    except OSError as error:
+        raise PeerUnreachableError(
+            f"DNS cannot resolve {host} ({error.strerror})", remedy="check the name and the internet connection"
+        ) from error
+    hosts = []
+    for wanted in (socket.AF_INET, socket.AF_INET6):
+        found = [str(address[0]) for family, *_, address in answers if family == wanted]
+        hosts += found[:MAX_HOSTS_PER_FAMILY]
+    return hosts
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a name or an IP address stands for this machine."""
+    return host == "localhost" if is_name(host) else ip_address(host).is_loopback
+
+
+@lru_cache(maxsize=4096)
+def is_public(text: str) -> bool:
+    """Return whether untrusted text is the IP address of a host on the internet."""
+    return is_unicast_ip(text) and ip_address(text).is_global
+
+
+def local_hosts(bound: str) -> list[str]:
+    """Return the IP addresses of a socket bound to `bound`: those of all interfaces for 0.0.0.0 or ::, best first."""
+    if not ip_address(bound).is_unspecified:
+        return [bound]
+    found = [
+        ip_address(each.address)
+        for interface in psutil.net_if_addrs().values()
+        for each in interface
+        if each.family in (socket.AF_INET, socket.AF_INET6) and can_reach(bound, each.address)
+    ]
+    usable = [host for host in found if not host.is_link_local]
+    usable.sort(key=lambda host: (host.is_loopback, host.version, not host.is_global))
+    return [str(host) for host in usable]
+
+
 # Dual-stack sockets: where the OS supports it, a socket bound to `::` serves both IPv4 and IPv6.
 
 
+@lru_cache(maxsize=16)
 def is_dualstack(bound: str) -> bool:
     """Return whether a socket bound to `bound` serves both address families."""
     return bound == "::" and socket.has_dualstack_ipv6()
@@ -129,4 +223,6 @@ def is_unicast_ip(text: str) -> bool:
         address = ip_address(text)
     except ValueError:
         return False
+    if isinstance(address, IPv6Address) and address.ipv4_mapped:
+        return False  # it would pass the checks for IPv6, and then reach an IPv4 host such as 127.0.0.1
     return str(address) == text and "%" not in text and not (address.is_multicast or address.is_unspecified)

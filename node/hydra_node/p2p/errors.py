@@ -3,6 +3,7 @@
 import errno
 import os
 import ssl
+import sys
 from typing import Self
 
 from hydra_node.errors import HydraError
@@ -117,10 +118,16 @@ class PortUnavailableError(PeerError):
         )
 
 
-def reason(error: OSError) -> str:
-    """Describe an OS error without the details that differ between event loops."""
+def reason(error: OSError | PeerError) -> str:
+    """Describe an error without the details that differ between event loops and operating systems."""
+    if isinstance(error, PeerError):
+        return str(error)
+    if isinstance(error, ConnectionRefusedError):
+        return "connection refused"
     if isinstance(error, ssl.SSLError) or not error.errno:
         return str(error) or ("timed out" if isinstance(error, TimeoutError) else "connection lost")
+    if sys.platform == "win32" and error.strerror:  # its C library has no texts for the errors of sockets
+        return error.strerror.lower()
     return os.strerror(error.errno).lower()
 
 

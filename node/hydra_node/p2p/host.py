@@ -16,7 +16,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.bridge import KuboBridge, TimedFetch
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
-from hydra_node.p2p.address import PeerAddress, parse_port
+from hydra_node.p2p.address import PeerAddress, is_dualstack, is_loopback, parse_port
 from hydra_node.p2p.dht.service import STATE_FILE, load_state
 from hydra_node.p2p.errors import DirectoryBusyError, InvalidAddressError
 from hydra_node.p2p.exchange.blocks import BlockExchange, Downloads
@@ -115,6 +115,7 @@ class Host:
 
             # Serve the store to peers, and fetch what it lacks from them and from Kubo.
             exchange = BlockExchange(node, store, upload_limit)
+            node.relay.uploads = exchange.uploads  # a volunteer whose router opens a port may become a relay
             fetch: TimedFetch = exchange.fetch
             fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
             if ipfs_api:
@@ -187,7 +188,7 @@ def _known_peers(directory: Path) -> list[PeerAddress]:
 
 
 def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> list[str]:
-    """Return the IP addresses of the bootstrap peers or, if there are none, of the peers saved by the last run."""
+    """Return the hosts of the bootstrap peers or, if there are none, of the peers saved by the last run."""
     own = [entry.host for entry in entries]
     if own or state_dir is None:
         return own
@@ -196,11 +197,11 @@ def bootstrap_hosts(entries: Iterable[PeerAddress], state_dir: Path | None) -> l
 
 
 def default_listen_address(others: Iterable[str]) -> str:
-    """Return a listen address reachable from the given IP addresses: loopback, unless one of them is remote."""
-    hosts = [ip_address(other) for other in others]
-    if all(host.is_loopback for host in hosts):
-        return "[::1]:0" if hosts and all(host.version == 6 for host in hosts) else "127.0.0.1:0"
-    return "[::]:0" if any(host.version == 6 for host in hosts) else "0.0.0.0:0"
+    """Return a listen address reachable from the given hosts: loopback, unless one of them is remote."""
+    hosts = list(others)
+    if all(map(is_loopback, hosts)):
+        return "[::1]:0" if set(hosts) == {"::1"} else "127.0.0.1:0"
+    return "[::]:0" if is_dualstack("::") else "0.0.0.0:0"
 
 
 def parse_listen(text: str) -> tuple[str, int]:

@@ -117,6 +117,13 @@ def test_single_endpoint_has_no_health_check() -> None:
     assert only.asked == ["web3_clientVersion"]
 
 
+def test_failure_names_the_proxy_but_not_its_password(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
+    monkeypatch.setenv("http_proxy", f"http://me:secret@127.0.0.1:{unused_port}")
+    monkeypatch.setenv("no_proxy", "localhost")
+    with pytest.raises(RpcUnavailableError, match=f"via the proxy http://127.0.0.1:{unused_port}.*NO_PROXY=192.0.2.1"):
+        Rpc("http://192.0.2.1:8545", retry_timeout=0.1).request("web3_clientVersion")
+
+
 def test_loopback_bypasses_the_http_proxy(monkeypatch: pytest.MonkeyPatch, unused_port: int) -> None:
     for name in ("HTTP_PROXY", "http_proxy", "ALL_PROXY"):
         monkeypatch.setenv(name, f"http://127.0.0.1:{unused_port}")

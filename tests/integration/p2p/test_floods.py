@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import socket
+from functools import partial
 import ssl
 import sys
 import threading
@@ -74,7 +75,7 @@ async def test_connection_flood_evicts_its_own_subnet(monkeypatch: pytest.Monkey
     listener = tcp.Listener(never)
     with socket.socket() as client:
         hosts = ["9.9.9.9", *(f"8.8.8.{n}" for n in range(5))]
-        waiting = [asyncio.create_task(listener.admit(client, host)) for host in hosts]
+        waiting = [asyncio.create_task(listener.admit(partial(never, client), host)) for host in hosts]
         await asyncio.wait(waiting[1:4])
         assert [task.done() for task in waiting] == [False, True, True, True, False, False]
         await cancel_all(waiting)

@@ -5,7 +5,6 @@ import os
 import queue
 import socket
 import time
-from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -21,7 +20,8 @@ from hydra_node.p2p.bulk.transport import BulkTransport
 from hydra_node.p2p.errors import PeerUnreachableError, RemoteError
 from hydra_node.p2p.exchange.blocks import BlockExchange
 from hydra_node.p2p.identity import PeerId
-from hydra_node.p2p.node.peer import DIAL_BACK_PROTOCOL, DialBackResult, PeerNode, PeerOptions
+from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, DialBackResult
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
@@ -57,30 +57,29 @@ async def test_relay_sees_only_ciphertext() -> None:
         assert near.peer_id.encode() not in carried, "the relay can read the handshake"
 
 
-@pytest.mark.parametrize(("advertised", "dialable"), [(True, True), (False, True), (True, False)])
-async def test_peer_dials_back_when_its_own_relay_brings_a_dialable_caller(advertised: bool, dialable: bool) -> None:
+async def test_transfers_in_progress_survive_the_move_off_the_relay() -> None:
+    payload = os.urandom(6_000_000)
+    async with peer() as far, peer() as near:
+        async with peer(options=PeerOptions(relay_limit=8e6)) as middle:
+            await far.connect(address_of(middle))
+            connection = await near._transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
+            echoes = asyncio.gather(
+                near.request(far.peer_id, "echo/1", b"", payload), far.request(near.peer_id, "echo/1", b"", payload)
+            )
+            await until(lambda: middle.relay.bytes_relayed > 200_000)
+            await near._transport.move_to_any(connection, [address_of(far)])
+            assert all(echo.payload == payload for echo in await echoes)
+            assert middle.relay.bytes_relayed < 2 * len(payload)
+        await until(lambda: middle.peer_id not in near.peers)
+        assert (await connection.request("echo/1", Message(b"x"), TIMEOUT)).body == b"x"
+
+
+async def test_relayed_peer_has_no_host_to_dial_back() -> None:
     async with peer() as middle, peer(middle) as far, peer(middle) as near:
         await only_through(middle, far, near)
-        far._transport.addresses = [address_of(middle).circuit_to(far.peer_id)] * advertised
-        near._transport.dialable = dialable
-        assert (await near.request(far.peer_id, "echo/1", b"x", bytes(100_000))).body == b"x"
-        assert (middle._relay._scheduler.sent < 1000) == (advertised and dialable)
-
-
-async def test_a_public_relay_cannot_direct_a_peer_to_its_own_machine() -> None:
-    async with peer() as middle, peer(middle) as far, peer(middle) as near:
-        await only_through(middle, far, near)
-        far._transport.addresses = [replace(address_of(middle), host="8.8.8.8").circuit_to(far.peer_id)]
-        await far._transport._reverse(middle.peer_id, address_of(near))
-        assert near.peer_id not in far.peers
-
-
-async def test_circuit_is_used_if_the_dial_back_fails() -> None:
-    async with peer() as middle, peer(middle) as far, peer(middle) as near:
-        await only_through(middle, far, near)
-        far._transport.addresses = [address_of(middle).circuit_to(far.peer_id)]
-        near._transport.addresses = [replace(address_of(near), port=address_of(middle).port)]
-        assert (await near.request(far.peer_id, "echo/1", b"x")).body == b"x"
+        result = await near.request_dial_back(address_of(middle).circuit_to(far.peer_id))
+        assert result.failure == "the request came through a relay"
+        assert far.remote_host(near.peer_id) == near.remote_host(far.peer_id) == ""
 
 
 async def test_block_that_is_arriving_slowly_is_not_requested_again(tmp_path: Path) -> None:

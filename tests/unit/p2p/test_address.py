@@ -1,5 +1,7 @@
 """Parsing of multiaddrs and listen addresses."""
 
+import socket
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -9,6 +11,7 @@ from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
 
+EVERYWHERE = "[::]:0" if socket.has_dualstack_ipv6() else "0.0.0.0:0"
 PEER = Identity.from_seed(bytes(32)).peer_id
 
 
@@ -31,6 +34,8 @@ def test_text_round_trip(text: str) -> None:
         f"/ip4/127.0.0.1/udp/4001/p2p/{PEER}",
         f"/ip4/127.0.0.1/tcp/4001/p2p/{PEER}/",
         "/ip4/127.0.0.1/tcp/4001/p2p/12D3KooWnobody",
+        f"/dns/127.1/tcp/4001/p2p/{PEER}",
+        f"/dns/a..b/tcp/4001/p2p/{PEER}",
         "/" * 10_000,
     ],
 )
@@ -63,8 +68,10 @@ def test_listen() -> None:
         (["127.0.0.1"], "127.0.0.1:0"),
         (["::1"], "[::1]:0"),
         (["::1", "127.0.0.1"], "127.0.0.1:0"),
-        (["127.0.0.1", "192.0.2.7"], "0.0.0.0:0"),
-        (["192.0.2.7", "2001:db8::7"], "[::]:0"),
+        (["127.0.0.1", "192.0.2.7"], EVERYWHERE),
+        (["localhost"], "127.0.0.1:0"),
+        (["peer.example.org"], EVERYWHERE),
+        (["192.0.2.7", "2001:db8::7"], EVERYWHERE),
     ],
 )
 def test_default_listen_address_is_reachable_by_bootstrap_peers(others: list[str], place: str) -> None:

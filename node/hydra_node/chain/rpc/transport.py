@@ -54,6 +54,23 @@ class HttpEndpoint:
             RpcError: The response is a JSON-RPC error.
             NoResponseError: Anything else happened than a well-formed answer to this very request.
         """
+        try:
+            return self._call(method, params, timeout)
+        except NoResponseError as error:
+            proxy = self._proxy()
+            if proxy:  # a refusal, a timeout or an error page may be the proxy's, while the chain is well
+                error.what += f" via the proxy {proxy}"
+                error.remedy = f"check HTTP_PROXY and HTTPS_PROXY, or set NO_PROXY={self._host}"
+            raise
+
+    def _proxy(self) -> str:
+        """Return the proxy that HTTP_PROXY or the system's settings select, without its credentials, or ""."""
+        if self._host in _LOOPBACK:
+            return ""
+        proxies = requests.utils.get_environ_proxies(self._url)
+        return _redact(requests.utils.select_proxy(self._url, proxies) or "")
+
+    def _call(self, method: str, params: Any, timeout: float) -> Any:
         request: dict[Any, Any] = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         status, body = self._post(Web3.to_json(request), timeout)
         response = _parse_object(body)

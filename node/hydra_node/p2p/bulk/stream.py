@@ -20,6 +20,7 @@ import math
 import secrets
 import socket
 import struct
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Protocol
 
@@ -138,7 +139,7 @@ NUMBER_SIZE = 16
 PROOF_SIZE = 32
 MAX_PAYLOAD = 2**40
 _LENGTHS = struct.Struct(">IQ")
-_RESET = struct.pack("ii", 1, 0)
+_RESET = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)  # struct linger
 _CHUNK = 1024 * 1024
 """Bytes per send call, so that other threads can take the GIL in between."""
 _MAX_UNSENT = 128 * 1024
@@ -148,10 +149,10 @@ _MAX_UNSENT = 128 * 1024
 class Ticket(msgspec.Struct, frozen=True, array_like=True):
     """A single-use credential for a bulk connection, issued over the authenticated control connection.
 
-    Only the two peers know the secret. `plain` connections are unencrypted.
+    Only the two peers know the secret. `plain` connections are unencrypted. Port 0 tells the sender not to dial.
     """
 
-    port: Annotated[int, msgspec.Meta(gt=0, lt=65536)]
+    port: Annotated[int, msgspec.Meta(ge=0, lt=65536)]
     number: Annotated[bytes, msgspec.Meta(min_length=NUMBER_SIZE, max_length=NUMBER_SIZE)]
     secret: Annotated[bytes, msgspec.Meta(min_length=KEY_SIZE, max_length=KEY_SIZE)]
     plain: bool
@@ -277,6 +278,8 @@ class BulkReceiver:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
+        if sys.platform == "win32":  # there, only closing a socket wakes its reader
+            self._socket.close()
 
     def close(self) -> None:
         """Close the socket. No read may be in progress."""
@@ -290,7 +293,6 @@ def _read(source: ByteSource, size: int) -> bytes:
 
 
 def _prepare(connection: socket.socket) -> None:
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     tune_tcp(connection)
     if hasattr(socket, "TCP_NOTSENT_LOWAT"):
         with contextlib.suppress(OSError):  # only a tuning, which some kernels refuse

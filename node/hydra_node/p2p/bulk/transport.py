@@ -5,7 +5,8 @@
 
 `reader(sender, header, payload)` runs on one thread per sender and reads directly into the destination buffer. The
 sender requests a ticket over the authenticated control connection and dials, and both ends prove that they know the
-ticket's secret. If the bulk port is unreachable, payloads use the control connection.
+ticket's secret. If the bulk port is unreachable, as behind a home router, payloads use the control connection, for
+which `nat` has found a direct path.
 
 The chunks form the same byte stream as a bulk connection (see `stream`). The receiver feeds them into a socket pair,
 which a thread reads like any other bulk connection. Each chunk is acknowledged, so a payload delays other messages by
@@ -31,6 +32,7 @@ import msgspec
 from cachetools import FIFOCache
 
 from hydra_node.errors import HydraError
+from hydra_node.p2p.address import is_public
 from hydra_node.p2p.bulk.stream import (
     NUMBER_SIZE,
     PROOF_SIZE,
@@ -318,6 +320,8 @@ class BulkTransport:
         host = self._node.remote_host(peer)
         if not host:
             raise PeerUnreachableError("the peer is not directly connected")
+        if not ticket.port:
+            raise PeerUnreachableError("the peer is behind a router")
         dial = partial(BulkSender.dial, host, ticket, DIAL_TIMEOUT, connect_timeout)
         return await asyncio.get_running_loop().run_in_executor(channel.thread, dial)
 
@@ -345,7 +349,9 @@ class BulkTransport:
 
     async def _issue_ticket(self, peer: PeerId, message: Message) -> Message:
         accepts_plain = decode_body(bool, message.body)
-        ticket = new_ticket(self._port, plain=accepts_plain and self._plain)
+        # The router would drop the dial silently, and the first payload would wait for the timeout.
+        blocked = self._node.reachability.is_behind_router and is_public(self._node.remote_host(peer))
+        ticket = new_ticket(0 if blocked else self._port, plain=accepts_plain and self._plain)
         self._tickets[ticket.number] = (peer, ticket.bind(peer, self._node.peer_id))
         return Message(msgspec.msgpack.encode(ticket))
 

@@ -6,6 +6,7 @@ bucket and ten in total, so an attacker who rents a subnet cannot surround a key
 
 import asyncio
 import logging
+import math
 import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -17,7 +18,7 @@ from kademlia.node import Node
 from kademlia.routing import KBucket
 from kademlia.routing import RoutingTable as KBucketTable
 
-from hydra_node.p2p.address import can_reach, is_unicast_ip, map_ipv4, unmap_ipv4
+from hydra_node.p2p.address import can_reach, is_public, is_unicast_ip, map_ipv4, unmap_ipv4
 from hydra_node.p2p.dht import messages
 from hydra_node.p2p.dht.messages import Address, Contact, Find, Ping, Request, Response, Retry, Signed, Store
 from hydra_node.p2p.dht.records import Record, RecordStore
@@ -141,6 +142,8 @@ MAX_PENDING = 1024
 MAX_ATTEMPTS = 3
 """Transmissions of a request before the node is considered dead, since packet loss is routine."""
 MAX_CACHED = 4096
+SILENCE_SECONDS = 60.0
+"""Time without a datagram from the internet after which UDP may be blocked. An idle node asks twice as often."""
 
 
 @dataclass(slots=True)
@@ -171,6 +174,13 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._limit = RateLimit()
         self.table = RoutingTable(self.node_id, self, self._loop.time)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
+        self.send_over_tcp: Callable[[bytes, Address, bool], None] = lambda datagram, address, is_repeat: None
+        self._last_heard = -math.inf
+
+    @property
+    def hears_udp(self) -> bool:
+        """Whether a datagram has recently arrived from the internet."""
+        return self._loop.time() - self._last_heard < SILENCE_SECONDS
 
     async def ping(self, address: Address) -> Contact | None:
         """Return the node that responds at an address, or None."""
@@ -206,7 +216,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         """Send records to a node without waiting for responses."""
         for record in records:
             request = Store(self._tag(), self._sender(), encode_record(record), prove=False)
-            self._send(request, contact.address)
+            self._send_request(request, contact.address, is_repeat=False)
 
     # asyncio callbacks
 
@@ -219,6 +229,12 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
         address = (unmap_ipv4(addr[0]), addr[1])
+        if is_public(address[0]):
+            self._last_heard = self._loop.time()
+        self.receive(data, address)
+
+    def receive(self, data: bytes, address: Address) -> None:
+        """Handle a datagram that has arrived over UDP or TCP."""
         try:
             message = messages.decode(data)
             if isinstance(message, Signed):
@@ -250,6 +266,14 @@ class DhtProtocol(asyncio.DatagramProtocol):
         if self._transport is not None and not self._transport.is_closing():
             self._transport.sendto(messages.encode(message), (map_ipv4(self._bound, address[0]), address[1]))
 
+    def _send_request(self, request: Request, address: Address, *, is_repeat: bool) -> None:
+        if self._transport is None or self._transport.is_closing():
+            return  # the timer of a retransmission can outlive the node
+        self._send(request, address)
+        # Only to public hosts, because any node can list a contact inside this node's network.
+        if not self.hears_udp and is_public(address[0]):
+            self.send_over_tcp(messages.encode(request), address, is_repeat)
+
     def _request(self, request: Request, address: Address) -> asyncio.Future[Response | None]:
         """Send a request up to MAX_ATTEMPTS times, resolving to None on timeout.
 
@@ -267,7 +291,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
         if pending is None:
             return
         if left:
-            self._send(pending.request, pending.address)
+            self._send_request(pending.request, pending.address, is_repeat=left < MAX_ATTEMPTS)
             self._loop.call_later(REQUEST_SECONDS / MAX_ATTEMPTS, self._transmit, tag, left - 1)
             return
         del self._pending[tag]
@@ -299,6 +323,16 @@ class DhtProtocol(asyncio.DatagramProtocol):
 
     # Inbound requests
 
+    def answer(self, data: bytes, host: str) -> bytes:
+        """Answer a request that came over TCP, which proves its source like a cookie. Raises InvalidDatagramError."""
+        request = messages.decode(data)
+        if not isinstance(request, Request):
+            raise InvalidDatagramError("not a DHT request")
+        if not self._limit.allow(host, self._loop.time()):
+            raise InvalidDatagramError("subnet rate limit exceeded")
+        response = self._respond(request, subnet_of(host))
+        return messages.encode(messages.sign(self._identity, response) if request.prove else response)
+
     def _serve(self, request: Request, address: Address) -> None:
         now = self._loop.time()
         if not self._limit.allow(address[0], now):
@@ -311,6 +345,10 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self._send(messages.sign(self._identity, response) if request.prove else response, address)
         if request.sender != messages.CLIENT_ID:
             self._verify_requester(request.sender, address)
+        elif isinstance(request, Find) and self.table.at(address):
+            # The node has found that it is behind NAT, where it answers only those it has asked. Listing it would
+            # stall the lookups of all others. The cookie shows that the request is not forged.
+            self.table.remove(address)
 
     def _respond(self, request: Request, subnet: str) -> Response:
         if isinstance(request, Store):

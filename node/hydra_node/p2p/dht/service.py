@@ -20,7 +20,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from hydra_node.p2p.address import is_unicast_ip
+from hydra_node.p2p.address import is_unicast_ip, resolve_host
+from hydra_node.p2p.dht import over_tcp, udp
 from hydra_node.p2p.dht.messages import Address, Contact, Response
 from hydra_node.p2p.dht.records import (
     CLOCK_SKEW,
@@ -35,9 +36,10 @@ from hydra_node.p2p.dht.records import (
     newest,
 )
 from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
-from hydra_node.p2p.errors import InvalidDhtRecordError, PortUnavailableError
+from hydra_node.p2p.errors import InvalidDhtRecordError, PeerError, PortUnavailableError
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.tasks import cancel_all
+from hydra_node.p2p.tasks import TaskOwner, cancel_all
+from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import read_state, save_state
 
 log = logging.getLogger(__name__)
@@ -280,7 +282,18 @@ class Bootstrapper:
         return discovered
 
     async def _identify(self, address: Address) -> Contact | None:
-        return self._table.at(address) or await self._protocol.ping(address)
+        """Return the node at an address. A name is resolved in every pass, since its owner may move."""
+        name, port = address
+        try:
+            hosts = await resolve_host(name)
+        except PeerError as error:
+            log.debug("%s", error)
+            return None
+        for host in hosts:
+            contact = self._table.at((host, port)) or await self._protocol.ping((host, port))
+            if contact is not None:
+                return contact
+        return None
 
     async def _find_unknown(self, host: Contact, target: bytes) -> list[Contact]:
         response = await self._protocol.find(host, target, records=False)
@@ -345,7 +358,7 @@ class Dht:
 
     Args:
         identity: Signs this node's records.
-        bootstrap: UDP addresses of nodes through which to join.
+        bootstrap: The IP addresses or names, and the ports, of nodes through which to join.
         state_file: Keeps the contacts and the sequence number across restarts.
         clock: Unix time, for expiry and sequence numbers.
     """
@@ -379,6 +392,17 @@ class Dht:
     def contacts(self) -> list[Contact]:
         """The contacts in the routing table."""
         return self._table.contacts()
+
+    @property
+    def hears_udp(self) -> bool:
+        """Whether a datagram has recently arrived from the internet."""
+        return self._protocol.hears_udp
+
+    def fall_back_to(self, transport: Transport, tasks: TaskOwner) -> None:
+        """Use TCP connections whenever UDP is blocked, and serve the peers that do so."""
+        fallback = over_tcp.DhtOverTcp(self._protocol, transport, tasks)
+        transport.handlers[over_tcp.PROTOCOL] = fallback.serve
+        self._protocol.send_over_tcp = fallback.send
 
     async def wait_first_attempt(self) -> None:
         """Wait until the first bootstrap attempt finishes, successfully or not."""
@@ -439,16 +463,13 @@ class Dht:
         """Bind the UDP port for the duration of the context. Raises PortUnavailableError."""
         if self._state_file is not None:
             self._saved, self._sequence = load_state(self._state_file)
-        loop = asyncio.get_running_loop()
-        try:
-            transport, _ = await loop.create_datagram_endpoint(lambda: self._protocol, local_addr=(host, port))
-        except OSError as error:
-            raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error
-        try:
+        async with contextlib.AsyncExitStack() as stack:
+            try:
+                await stack.enter_async_context(udp.listening(self._protocol, host, port))
+            except OSError as error:
+                raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error
+            stack.callback(self.save)
             yield
-        finally:
-            transport.close()
-            self.save()
 
     async def run(self) -> None:
         """Bootstrap from the configured and saved addresses, and republish records, until canceled."""

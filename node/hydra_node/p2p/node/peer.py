@@ -1,35 +1,28 @@
-"""A peer: identity, connections and DHT node.
-
-A `reach/1` server dials only the request's observed IP address, so it cannot be made to dial third parties. A node that
-is undialable or has only private addresses stays connected to a few dialable peers and advertises them as relays.
-"""
+"""A peer: identity, connections and DHT node."""
 
 import asyncio
 import contextlib
-import errno
 import logging
-import os
-import socket
-import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address
 from pathlib import Path
-from typing import Annotated, Self
+from typing import Self
 
 import msgspec
-import psutil
 
-from hydra_node.p2p.address import PeerAddress, is_dualstack
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public
+from hydra_node.p2p.dht.messages import node_id_of
 from hydra_node.p2p.dht.records import PEER_PREFIX
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
 from hydra_node.p2p.errors import MalformedFrameError, PeerError, PeerUnreachableError, PortUnavailableError
 from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, DialBackResult, Reachability
+from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL, Upgrader
+from hydra_node.p2p.node.bootstrap import bootstrap_problems
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.connection import Connection, Handler
 from hydra_node.p2p.transport.frames import Buffer, Message, decode_body
-from hydra_node.p2p.transport.handshake import TlsStream
 from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import (
     MAX_ADDRESSES,
@@ -42,173 +35,13 @@ from hydra_node.p2p.transport.peerstore import (
 )
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.p2p.transport.relay import Relay
-from hydra_node.p2p.transport.tcp import connected_socket
 
 log = logging.getLogger(__name__)
 
 
-# NAT detection by dial-back, and relay selection (like libp2p's AutoNAT and AutoRelay).
-
-
-DIAL_BACK_PROTOCOL = "reach/1"
-MAX_OBSERVERS = 3
-RELAYS = 2
-DIAL_TIMEOUT = 3.0
-REQUEST_TIMEOUT = 3 * DIAL_TIMEOUT
-INITIAL_DELAY = 0.25
-CHECK_INTERVAL = 60.0
-
-
-class DialBack(msgspec.Struct, frozen=True, array_like=True):
-    """A request to dial the sender back on `port`."""
-
-    port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
-
-
-class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
-    """The requester's observed IP address, the dial error (empty on success), and whether the responder relays."""
-
-    host: Annotated[str, msgspec.Meta(max_length=45)]
-    failure: Annotated[str, msgspec.Meta(max_length=256)]
-    relays: bool
-
-
-@dataclass(frozen=True, slots=True)
-class DialBackReport:
-    """A dial-back result and the address of the peer that reported it."""
-
-    at: PeerAddress
-    result: DialBackResult
-
-
-async def dial_error(address: PeerAddress) -> str:
-    """Dial an address and return a description of the failure, or an empty string on success."""
-    endpoint = f"{address.host}:{address.port}"
-    try:
-        async with asyncio.timeout(DIAL_TIMEOUT):
-            tls = await TlsStream.connect(await connected_socket(address.host, address.port), address.peer_id)
-        tls.abort()
-    except TimeoutError:
-        return f"{endpoint} did not respond within {DIAL_TIMEOUT:g} s"
-    except ssl.SSLError:
-        return f"the service at {endpoint} is not a Hydra peer"
-    except OSError as error:
-        return f"{endpoint}: {os.strerror(error.errno or errno.ECONNABORTED).lower()}"
-    except PeerError as error:
-        return f"{endpoint}: {error}"[:256]
-    return ""
-
-
-def local_hosts(bound: str) -> list[str]:
-    """Return the IP addresses of a socket bound to `bound`: those of all interfaces for 0.0.0.0 or ::."""
-    if not ip_address(bound).is_unspecified:
-        return [bound]
-    families = {socket.AF_INET6 if ":" in bound else socket.AF_INET}
-    if is_dualstack(bound):
-        families.add(socket.AF_INET)
-    found = [
-        ip_address(each.address)
-        for interface in psutil.net_if_addrs().values()
-        for each in interface
-        if each.family in families and "%" not in each.address
-    ]
-    # Public addresses first, loopback last.
-    return [str(host) for host in sorted(found, key=lambda host: (host.is_loopback, not host.is_global))]
-
-
-def addresses(own: Sequence[PeerAddress], observations: Iterable[DialBackReport]) -> list[PeerAddress]:
-    """Return the addresses to advertise, best first: confirmed external, local, then relayed.
-
-    Relay addresses are omitted once a public address is confirmed dialable.
-    """
-    reports = list(observations)
-    reached = [
-        PeerAddress(report.result.host, own[0].port, own[0].peer_id) for report in reports if not report.result.failure
-    ]
-    direct = list(dict.fromkeys([*(a for a in reached if a not in own), *own]))[: MAX_ADDRESSES - RELAYS]
-    if any(ip_address(address.host).is_global for address in reached):
-        return direct
-    relayed = [report.at.circuit_to(own[0].peer_id) for report in reports if report.result.relays]
-    return [*direct, *relayed[:RELAYS]]
-
-
-class Reachability:
-    """Client and server of `reach/1`.
-
-    `candidates` returns peers to ask, best first. `announce(addresses, dialable)` is called when either value changes.
-    """
-
-    def __init__(
-        self,
-        transport: Transport,
-        candidates: Callable[[], Iterable[PeerAddress]],
-        announce: Callable[[list[PeerAddress], bool], Awaitable[None]],
-        *,
-        relays: bool,
-    ) -> None:
-        self._transport = transport
-        self._candidates = candidates
-        self._announce = announce
-        self._relays = relays
-        self._lost = asyncio.Event()
-
-    async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Dial the requester back. Raises MalformedFrameError."""
-        request = decode_body(DialBack, message.body)
-        host = self._transport.host_of(sender)
-        if not host:
-            return Message(msgspec.msgpack.encode(DialBackResult("", "the request came through a relay", self._relays)))
-        failure = await dial_error(PeerAddress(host, request.port, sender))
-        return Message(msgspec.msgpack.encode(DialBackResult(host, failure, self._relays)))
-
-    def disconnected(self, peer_id: PeerId) -> None:
-        """Trigger an immediate check if the disconnected peer was one of this node's relays."""
-        if any(address.relay == peer_id for address in self._transport.addresses):
-            self._lost.set()
-
-    async def run(self, own: Sequence[PeerAddress]) -> None:
-        """Check reachability periodically and maintain relay connections until canceled."""
-        delay = INITIAL_DELAY
-        while True:
-            self._lost.clear()
-            reports = await self._observe(own[0].port)
-            found = addresses(own, reports)
-            dialable = not reports or any(not report.result.failure for report in reports)
-            if found != self._transport.addresses or dialable != self._transport.dialable:
-                await self._announce(found, dialable)
-            delay = CHECK_INTERVAL if len(found) > len(own) else min(2 * delay, CHECK_INTERVAL)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(delay):
-                    await self._lost.wait()
-
-    async def request_dial_back(self, address: PeerAddress, port: int) -> DialBackResult:
-        """Ask the peer at `address` to dial back on `port`, connecting first if necessary. Raises PeerError."""
-        connection = await self._transport.connect(address.peer_id, [address])
-        response = await connection.request(
-            DIAL_BACK_PROTOCOL, Message(msgspec.msgpack.encode(DialBack(port))), REQUEST_TIMEOUT
-        )
-        return decode_body(DialBackResult, response.body)
-
-    async def _observe(self, port: int) -> list[DialBackReport]:
-        """Collect up to MAX_OBSERVERS dial-back results, only from dialable peers, which can serve as relays."""
-        found: list[DialBackReport] = []
-        for address in list(self._candidates()):
-            if len(found) == MAX_OBSERVERS:
-                break
-            if address.peer_id in {report.at.peer_id for report in found} or await dial_error(address):
-                continue
-            try:
-                found.append(DialBackReport(address, await self.request_dial_back(address, port)))
-            except PeerError as error:
-                log.debug("dial-back request to peer %s failed: %s", address.peer_id, error)
-        return found
-
-
-# A peer: identity, connections and DHT node.
-
-
 PEER_TTL = 3600.0
 SAVE_INTERVAL = 30.0
+DIAGNOSIS_INTERVAL = 30.0
 MAX_RELAY_CANDIDATES = 32
 _PORT_FILE = "port.json"
 _PORT_TRIES = 20
@@ -233,6 +66,8 @@ class PeerOptions:
 class PeerNode:
     """A peer that sends and serves requests by peer ID and takes part in the DHT. Create it with `start`."""
 
+    _reachability: Reachability  # once the port is bound
+
     def __init__(
         self, identity: Identity, bootstrap: Iterable[PeerAddress], state_dir: Path | None, options: PeerOptions
     ):
@@ -242,14 +77,12 @@ class PeerNode:
         self.address: PeerAddress | None = None
         self._options = options
         self._bootstrap = list(bootstrap)
+        self._extra_bootstrap: Sequence[PeerAddress] = ()
         self._state_dir = state_dir
         self._peerstore = PeerStore()
         self._transport = Transport(identity, self._peerstore)
         self._handlers = self._transport.handlers
-        self._relay = Relay(self._transport.connection, options.relay_limit)
-        self._reachability = Reachability(
-            self._transport, self._relay_candidates, self._publish, relays=self._relay.enabled
-        )
+        self.relay = Relay(self._transport.connection, options.relay_limit)
         entries = [(entry.host, entry.port) for entry in self._bootstrap]
         self.dht = Dht(identity, entries, state_dir / STATE_FILE if state_dir else None)
 
@@ -279,10 +112,8 @@ class PeerNode:
             PortUnavailableError: The address cannot be bound.
         """
         node = cls(identity, bootstrap, state_dir, options or PeerOptions())
-        node.handle(relay.HOP_PROTOCOL, node._relay.serve)
+        node.handle(relay.HOP_PROTOCOL, node.relay.serve)
         node.handle(relay.STOP_PROTOCOL, node._transport.tunnels.on_message)
-        node.handle(DIAL_BACK_PROTOCOL, node._reachability.serve)
-        node.on_disconnect(node._reachability.disconnected)
         node._load_peerstore()
 
         async with contextlib.AsyncExitStack() as stack:
@@ -291,13 +122,14 @@ class PeerNode:
             stack.push_async_callback(node._transport.close)
             stack.push_async_callback(tasks.close)
             await node._bind(stack, host, port)
+            node.dht.fall_back_to(node._transport, tasks)
+            tasks.start(node._explain_isolation())
             tasks.start(node._transport.keep_alive())
             tasks.start(node.dht.run())
             tasks.start(node._save_loop())
-            tasks.start(node._relay.report())
-            advertised = node._transport.addresses
-            if advertised and not ip_address(advertised[0].host).is_loopback:
-                tasks.start(node._reachability.run(advertised))
+            tasks.start(node.relay.report())
+            if not is_loopback(node._options.advertise or host):
+                await stack.enter_async_context(node._traversing_nat())
             yield node
 
     @property
@@ -314,6 +146,11 @@ class PeerNode:
     def peers(self) -> tuple[PeerId, ...]:
         """The currently connected peers."""
         return self._transport.peers
+
+    @property
+    def reachability(self) -> Reachability:
+        """What this node knows about how others can reach it."""
+        return self._reachability
 
     def remote_host(self, peer_id: PeerId) -> str:
         """Return the IP address of a peer, or "" unless it is connected without a relay."""
@@ -393,11 +230,12 @@ class PeerNode:
             PeerError: The request failed.
         """
         assert self.address is not None
-        return await self._reachability.request_dial_back(address, self.address.port)
+        port = self._reachability.mapping.external_port or self.address.port
+        return await self._reachability.request_dial_back(address, port)
 
     async def connect(self, address: PeerAddress) -> None:
         """Dial `address` without the DHT, unless its peer is connected. Raises PeerUnreachableError."""
-        await self._transport.connect(address.peer_id, [address])
+        await self._transport.connect(address.peer_id, await address.resolve())
 
     def add_addresses(self, addresses: Iterable[PeerAddress]) -> None:
         """Add `addresses` to the peer store."""
@@ -406,6 +244,7 @@ class PeerNode:
     def set_extra_bootstrap(self, addresses: Sequence[PeerAddress]) -> None:
         """Use `addresses` as additional bootstrap peers, replacing those of the previous call."""
         self._peerstore.add(addresses)
+        self._extra_bootstrap = addresses
         self.dht.set_extra_bootstrap([(address.host, address.port) for address in addresses])
 
     async def resolve(self, peer_id: PeerId) -> list[PeerAddress]:
@@ -415,7 +254,7 @@ class PeerNode:
             # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
             with contextlib.suppress(MalformedFrameError):
                 found += parse_addresses(decode_body(list[str], record.value))
-        own = [address for address in found if address.peer_id == peer_id][:MAX_ADDRESSES]
+        own = [address for address in found if address.peer_id == peer_id and not is_name(address.host)][:MAX_ADDRESSES]
         self._peerstore.add(reversed(own))
         return own
 
@@ -433,8 +272,10 @@ class PeerNode:
         if port_file is not None:
             save_state(port_file, chosen)
         self.host = host
-        hosts = [self._options.advertise] if self._options.advertise else local_hosts(host)
-        own = [PeerAddress(each, chosen, self.peer_id) for each in hosts[:MAX_ADDRESSES]]
+        bound = PeerAddress(host, chosen, self.peer_id)
+        self._reachability = Reachability(self._transport, bound, self._options.advertise, relays=self.relay.enabled)
+        self.handle(DIAL_BACK_PROTOCOL, self._reachability.serve)
+        own = self._reachability.own_addresses()
         self.address = own[0]
         if self._options.client_mode:
             self.dht.set_server_mode(False)
@@ -456,15 +297,59 @@ class PeerNode:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
         self._transport.addresses = addresses
         self.dht.set_server_mode(dialable)
-        self._transport.dialable = dialable
         texts = [str(address) for address in addresses]
         await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
 
-    def _relay_candidates(self) -> list[PeerAddress]:
-        """Return direct addresses of connected peers, bootstrap peers and recently seen ones, in this order."""
+    @contextlib.asynccontextmanager
+    async def _traversing_nat(self) -> AsyncIterator[None]:
+        """Stay reachable, and move relayed connections to direct paths."""
+        tasks = TaskOwner()
+        upgrader = Upgrader(self._transport, self._reachability, tasks)
+        async with contextlib.AsyncExitStack() as stack:
+            stack.push_async_callback(self._reachability.mapping.remove)
+            stack.push_async_callback(tasks.close)
+            stack.callback(self.handle(REVERSE_PROTOCOL, upgrader.serve_reverse))
+            stack.callback(self.handle(PUNCH_PROTOCOL, upgrader.serve_punch))
+            stack.callback(self.on_disconnect(self._reachability.disconnected))
+            self._transport.on_relayed = upgrader.lead
+            if not self.client_mode:
+                tasks.start(self._reachability.run(self._observer_candidates, self._publish))
+            yield
+
+    async def _observer_candidates(self) -> list[PeerAddress]:
+        """Return addresses that may be dialable. Bootstrap peers come first, to spare the uplinks of volunteers."""
+        found: list[PeerAddress] = []
+        for entry in self._bootstrap:
+            with contextlib.suppress(PeerError):  # `_explain_isolation` reports it
+                found += await entry.resolve()
+        found += [report.at for report in self._reachability.reports]
+        found += self._extra_bootstrap
         recent = self._peerstore.peers()[:MAX_RELAY_CANDIDATES]  # older ones have mostly left, and would time out
-        known = dict.fromkeys([*self.peers, *(entry.peer_id for entry in self._bootstrap), *recent])
-        return [address for peer in known for address in self._peerstore.get(peer) if address.relay is None]
+        servers = {contact.node_id: contact.address for contact in self.dht.contacts}
+        peers = dict.fromkeys([*self.peers, *recent])
+        found += [PeerAddress(*servers[node_id_of(peer)], peer) for peer in peers if node_id_of(peer) in servers]
+        for peer in peers:
+            # The private addresses of a remote peer would lead into this node's own network.
+            claimed = self._transport.direct_addresses(peer)
+            found += [each for each in claimed if is_public(each.host) or each.host == self.remote_host(peer)]
+        return [
+            address for address in dict.fromkeys(found) if address.relay is None and address.peer_id != self.peer_id
+        ]
+
+    async def _explain_isolation(self) -> None:
+        """Log what is wrong if no bootstrap peer is usable: at the start, and whenever the node has no contacts."""
+        await self.dht.wait_first_attempt()
+        # Contacts do not prove that all is well, because the DHT answers despite a wrong peer ID or clock.
+        in_doubt = not is_loopback(self.host)
+        logged: list[str] = []
+        while True:
+            if in_doubt or not self.dht.contacts:
+                problems = await bootstrap_problems([*self._bootstrap, *self._extra_bootstrap])
+                if problems and problems != logged:
+                    log.warning("no bootstrap peer is usable: %s", "; ".join(problems))
+                logged = problems
+                in_doubt = False
+            await asyncio.sleep(DIAGNOSIS_INTERVAL)
 
     async def _connected(self, peer_id: PeerId, timeout: float) -> Connection:
         """Return the existing connection to a peer, or the first one that either side establishes."""
@@ -488,7 +373,11 @@ class PeerNode:
 
     async def _connect(self, peer_id: PeerId) -> Connection:
         """Dial the addresses in the peer store, then those found in the DHT."""
+        on_internet = any(is_public(contact.host) for contact in self.dht.contacts)
         known = self._peerstore.get(peer_id)
+        if on_internet and known and not any(is_public(address.host) for address in known):
+            await self.resolve(peer_id)  # unless the peer is in the same home, those addresses would only time out
+            known = self._peerstore.get(peer_id)
         failure: PeerUnreachableError | None = None
         if known:
             try:

@@ -28,6 +28,7 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport import frames
 from hydra_node.p2p.transport.frames import CHUNK, FrameKind, Message, MessageHeader, MessageReceived, MessageType
 from hydra_node.p2p.transport.handshake import TlsStream
+from hydra_node.p2p.transport.tcp import HANDSHAKE_SECONDS
 
 log = logging.getLogger(__name__)
 
@@ -46,19 +47,32 @@ class Connection:
 
     Attributes:
         host: The peer's IP address, or "" if the connection is relayed.
+        nonce: That of the handshake. Only the two peers know it, and it names the connection when it moves.
         dialed: If this node dialed, the incarnation of the peer that answered (see `handshake`).
         last_received: The `time.monotonic()` at which the latest byte arrived.
     """
 
     def __init__(
-        self, tls: TlsStream, peer_id: PeerId, dialed: bytes | None, handlers: Mapping[str, Handler], tasks: TaskOwner
+        self,
+        tls: TlsStream,
+        peer_id: PeerId,
+        nonce: bytes,
+        dialed: bytes | None,
+        *,
+        handlers: Mapping[str, Handler],
+        tasks: TaskOwner,
     ) -> None:
         self.peer_id = peer_id
         self.host = tls.host
+        self.nonce = nonce
         self.dialed = dialed
         self.last_received = time.monotonic()
         self.bytes_received = 0
         self._tls = tls
+        self._first_tls = tls
+        self._reader = tls.reader
+        self._moved = asyncio.Event()
+        self._pong = asyncio.Event()
         self._handlers = handlers
         self._tasks = tasks
         self._frames = frames.FrameReader(LIMITS)
@@ -70,6 +84,11 @@ class Connection:
         self._active = Counter[str]()  # running handlers, by protocol
         self._held = 0  # bytes of the messages that are being handled or sent
         self._abort_reason = ""
+
+    @property
+    def relay(self) -> PeerId | None:
+        """The peer that relays this connection, or None if it is direct."""
+        return self._tls.relay
 
     @property
     def closing(self) -> bool:
@@ -102,6 +121,27 @@ class Connection:
         """Ask for a sign of life, which updates `last_received`."""
         self._write(frames.encode_control(FrameKind.PING))
 
+    async def round_trip(self, timeout: float) -> float:
+        """Return the seconds that a ping takes. Raises TimeoutError."""
+        started = time.perf_counter()
+        self._pong.clear()
+        self.ping()
+        async with asyncio.timeout(timeout):
+            await self._pong.wait()
+        return time.perf_counter() - started
+
+    def move_to(self, direct: TlsStream) -> None:
+        """Continue a relayed connection on a direct stream. The peer must do the same.
+
+        Each side ends the old stream with MOVED, and reads the new one only after the other's MOVED. No frame is lost
+        or reordered, so requests in progress, even half-sent ones, do not notice.
+        """
+        self._write(frames.encode_control(FrameKind.MOVED))
+        self._tls = direct
+        self.host = direct.host
+        self._moved.set()
+        log.info("the connection with peer %s has left the relay for %s", self.peer_id, direct.remote)
+
     def close(self) -> None:
         """Close the connection once its buffered data has been sent."""
         if not self.closing:  # in Python 3.11.2, a TLS transport that was closed twice can no longer be aborted
@@ -114,6 +154,7 @@ class Connection:
         log.debug("connection with %s closed: %s", self.peer_id, reason)
         self._abort_reason = reason
         self._tls.abort()
+        self._close_circuit()
         for response in self._responses.values():
             if not response.done():
                 response.set_result(None)
@@ -182,13 +223,13 @@ class Connection:
     async def receive(self) -> None:
         """Dispatch what the peer sends, until the connection closes or the peer violates the protocol."""
         try:
-            while data := await self._tls.reader.read(CHUNK):
+            while data := await self._reader.read(CHUNK):
                 self.last_received = time.monotonic()
                 self.bytes_received += len(data)
                 for event in self._frames.feed(data):
                     if self._abort_reason:
                         return
-                    self._dispatch(event)
+                    await self._dispatch(event)
                     del event  # or an idle connection would keep its last payload, uncounted
                     await asyncio.sleep(0)  # lets quick handlers finish, or a burst would exceed MAX_HANDLERS
         except FrameError as error:
@@ -197,7 +238,7 @@ class Connection:
         except OSError as error:
             self.abort(repr(error))
 
-    def _dispatch(self, event: frames.Event) -> None:
+    async def _dispatch(self, event: frames.Event) -> None:
         match event:
             case MessageReceived(head=MessageHeader(type=MessageType.REQUEST | MessageType.ONE_WAY)):
                 self._start_handler(event)
@@ -209,6 +250,24 @@ class Connection:
                 self._write(frames.encode_control(FrameKind.PONG))
             case frames.Control(kind=FrameKind.RESET) if event.stream in self._handling:
                 self._handling[event.stream].cancel()
+            case frames.Control(kind=FrameKind.PONG):
+                self._pong.set()
+            case frames.Control(kind=FrameKind.MOVED):
+                await self._follow_move()
+            case frames.Control(kind=FrameKind.DRAINED):
+                self._close_circuit()  # any earlier, and frames that are still at the relay could be lost
+
+    async def _follow_move(self) -> None:
+        if self._first_tls.relay is None or self._reader is not self._first_tls.reader:
+            raise UnexpectedFrameError("only a relayed connection can move")
+        async with asyncio.timeout(HANDSHAKE_SECONDS):
+            await self._moved.wait()  # the peer's MOVED can overtake the end of the new stream's handshake
+        self._reader = self._tls.reader
+        self._write(frames.encode_control(FrameKind.DRAINED))
+
+    def _close_circuit(self) -> None:
+        if self._moved.is_set() and not self._first_tls.writer.is_closing():
+            self._first_tls.abort()
 
     def _start_handler(self, request: MessageReceived) -> None:
         if request.stream in self._handling:

@@ -38,6 +38,8 @@ class FrameKind(IntEnum):
     RESET = 3
     PING = 4
     PONG = 5
+    MOVED = 6  # the last frame on a relayed stream; see `Connection.move_to`
+    DRAINED = 7  # the sender has read the relayed stream to its end
 
 
 class MessageType(IntEnum):

@@ -1,7 +1,7 @@
 """How two peers encrypt a new connection and prove their identities to each other.
 
-    server -> client   Challenge(nonce, incarnation)
-    client -> server   Proof(peer ID, incarnation, addresses, signature)
+    server -> client   Challenge(nonce, incarnation, the client's observed address, time)
+    client -> server   Proof(peer ID, incarnation, addresses, signature, the connection to resume)
     server -> client   HandshakeResult
 
 TLS authenticates the server's key, which the client compares with the expected peer ID. The client then signs the
@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, Encoding, PrivateFormat
 from cryptography.x509.oid import NameOID
 
-from hydra_node.p2p.address import MAX_ADDRESS_TEXT, PeerAddress, unmap_ipv4
+from hydra_node.p2p.address import MAX_ADDRESS_TEXT, Endpoint, PeerAddress, unmap_ipv4
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
     InvalidAddressError,
@@ -49,37 +49,54 @@ _READ_BUFFER = 256 * 1024
 
 @dataclass(frozen=True, slots=True)
 class TlsStream:
-    """Both directions of a TLS connection."""
+    """Both directions of a TLS connection, which passes through `relay` unless that is None."""
 
     reader: asyncio.StreamReader
     writer: asyncio.StreamWriter
+    relay: PeerId | None
 
     @classmethod
-    async def accept(cls, sock: socket.socket, context: ssl.SSLContext) -> Self:
+    async def accept(cls, sock: socket.socket, context: ssl.SSLContext, relay: PeerId | None = None) -> Self:
         """Start TLS as the server of a connected socket. Raises OSError."""
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(_READ_BUFFER)
         protocol = asyncio.StreamReaderProtocol(reader)
         transport, _ = await loop.connect_accepted_socket(lambda: protocol, sock, ssl=context)
-        return cls(reader, asyncio.StreamWriter(transport, protocol, reader, loop))
+        return cls(reader, asyncio.StreamWriter(transport, protocol, reader, loop), relay)
 
     @classmethod
-    async def connect(cls, sock: socket.socket, expected: PeerId) -> Self:
-        """Start TLS as the client, and check that the server is `expected`. Raises OSError or WrongPeerError."""
+    async def connect(cls, sock: socket.socket, expected: PeerId | None, relay: PeerId | None = None) -> Self:
+        """Start TLS as the client of the peer `expected`, or of any peer. Raises OSError or WrongPeerError."""
         streams = await asyncio.open_connection(sock=sock, ssl=client_context(), server_hostname="", limit=_READ_BUFFER)
-        tls = cls(*streams)
+        tls = cls(*streams, relay)
         try:
-            _check_certificate(tls.certificate, expected)
+            found = tls.peer_id
+            if expected is not None and found != expected:
+                raise WrongPeerError(f"another peer answered: {found}", expected=expected)
         except WrongPeerError:
             tls.abort()
             raise
         return tls
 
     @property
+    def remote(self) -> Endpoint | None:
+        """The remote address, or None for a relayed or closed connection."""
+        name = self.writer.get_extra_info("peername")
+        # A circuit ends in a socket pair. On Windows that is a TCP connection, and a stranger would pass for 127.0.0.1.
+        if self.relay is not None or not name:
+            return None
+        return Endpoint(unmap_ipv4(name[0]), name[1])
+
+    @property
     def host(self) -> str:
         """The remote IP address, or "" for a relayed connection."""
-        name = self.writer.get_extra_info("peername")
-        return unmap_ipv4(name[0]) if isinstance(name, tuple) else ""
+        remote = self.remote
+        return remote.host if remote else ""
+
+    @property
+    def peer_id(self) -> PeerId:
+        """The server's identity, on the client's side. Raises WrongPeerError if its certificate is not a peer's."""
+        return _owner_of(self.certificate)
 
     @property
     def certificate(self) -> bytes:
@@ -113,16 +130,14 @@ def fingerprint(certificate: bytes) -> bytes:
     return hashlib.sha256(certificate).digest()
 
 
-def _check_certificate(certificate: bytes, expected: PeerId) -> None:
+def _owner_of(certificate: bytes) -> PeerId:
     try:
         key = x509.load_der_x509_certificate(certificate).public_key()
     except Exception as error:  # the library's errors for malformed input have no common base class
         raise WrongPeerError("the server's certificate is unreadable") from error
     if not isinstance(key, Ed25519PublicKey):
         raise WrongPeerError("the server's certificate has the wrong key type", expected="an Ed25519 key")
-    found = peer_id_of(key.public_bytes_raw())
-    if found != expected:
-        raise WrongPeerError(f"another peer answered: {found}", expected=expected)
+    return peer_id_of(key.public_bytes_raw())
 
 
 def server_context(identity: Identity, certificate: bytes) -> ssl.SSLContext:
@@ -165,19 +180,25 @@ AddressText = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_TEXT)]
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
-    """The server's nonce for the client to sign."""
+    """The server's nonce for the client to sign, the address from which it sees the client, and its Unix time."""
 
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_SIZE, max_length=NONCE_SIZE)]
     incarnation: Incarnation
+    observed: Endpoint | None
+    time: int
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True):
-    """The client's peer ID, listen addresses and signature of the challenge."""
+    """The client's peer ID, listen addresses and signature of the challenge.
+
+    To continue a relayed connection on this stream, `resumes` repeats the nonce with which that connection began.
+    """
 
     peer_id: Annotated[str, msgspec.Meta(max_length=64)]
     incarnation: Incarnation
     addresses: Annotated[list[AddressText], msgspec.Meta(max_length=MAX_ADDRESSES)]
     signature: Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
+    resumes: Annotated[bytes, msgspec.Meta(max_length=NONCE_SIZE)] = b""
 
 
 class HandshakeResult(msgspec.Struct, frozen=True, array_like=True):

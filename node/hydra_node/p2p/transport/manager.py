@@ -6,16 +6,19 @@ rejects the inbound connection while its own dial is pending or established, and
 
 import asyncio
 import contextlib
-import ipaddress
 import logging
 import secrets
 import socket
 import time
 import weakref
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from functools import partial
+from typing import Any
 
-from hydra_node.p2p.address import PeerAddress, is_unicast_ip
+import msgspec
+
+from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.backoff import Backoff
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
@@ -25,7 +28,7 @@ from hydra_node.p2p.errors import (
     reason,
 )
 from hydra_node.p2p.identity import Identity, PeerId
-from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import handshake, tcp
 from hydra_node.p2p.transport.connection import Connection, Handler
 from hydra_node.p2p.transport.handshake import (
@@ -41,21 +44,15 @@ from hydra_node.p2p.transport.relay import Tunnels
 
 log = logging.getLogger(__name__)
 
-MAX_DIAL_BACKS = 32
-"""Concurrent dials that relays have asked for. Further peers stay on their circuits."""
 MAX_PEERS = 1024
 MAX_BUFFERED = 2 << 30
 """Bytes that all connections together may buffer."""
-CONNECT_SECONDS = 3.0
+HEAD_START_SECONDS = 0.25
+"""How long an address is dialed alone before the next one joins the race (RFC 8305, section 5)."""
 KEEPALIVE_SECONDS = 2.5
 IDLE_SECONDS = 10.0
 """Silence after which a peer counts as gone."""
 SHUTDOWN_SECONDS = 1.0
-
-
-def _is_global(host: str) -> bool:
-    """Return whether a host is on the public internet. Names count as such."""
-    return not is_unicast_ip(host) or ipaddress.ip_address(host).is_global
 
 
 class Transport:
@@ -68,7 +65,7 @@ class Transport:
     Attributes:
         handlers: The handler of each protocol.
         addresses: The addresses that this node advertises.
-        dialable: Whether peers can reach this node without a relay.
+        on_relayed: Runs for each connection that this node has dialed through a relay, at most until it closes.
     """
 
     def __init__(self, identity: Identity, peerstore: PeerStore) -> None:
@@ -82,15 +79,14 @@ class Transport:
         self._connections: dict[PeerId, Connection] = {}
         self._committed: set[PeerId] = set()
         self._arrivals: weakref.WeakValueDictionary[PeerId, asyncio.Event] = weakref.WeakValueDictionary()
-        self._dial_backs = asyncio.Semaphore(MAX_DIAL_BACKS)
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
-        self.dialable = False
+        self.on_relayed: Callable[[Connection], Coroutine[Any, Any, None]] | None = None
         self.handlers: dict[str, Handler] = {}
         self.listener = tcp.Listener(self._authenticate_client)
-        self.tunnels = Tunnels(self.connection, self._tasks, self.listener.admit, self._reverse)
+        self.tunnels = Tunnels(self.connection, self._tasks, self.accept)
 
     def connection(self, peer_id: PeerId) -> Connection | None:
         """Return the open connection to a peer, if any."""
@@ -101,6 +97,10 @@ class Transport:
         """Return a peer's IP address, or "" unless it is directly connected."""
         connection = self.connection(peer_id)
         return "" if connection is None else connection.host
+
+    def direct_addresses(self, peer_id: PeerId) -> list[PeerAddress]:
+        """Return the known addresses of a peer that involve no relay."""
+        return [address for address in self._peerstore.get(peer_id) if address.relay is None]
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
@@ -117,7 +117,7 @@ class Transport:
         return unregister
 
     async def connect(self, peer_id: PeerId, addresses: Iterable[PeerAddress]) -> Connection:
-        """Return the existing connection to a peer, or dial its addresses in order. Raises PeerUnreachableError.
+        """Return the existing connection to a peer, or dial its addresses. Raises PeerUnreachableError.
 
         After a failure the next dial waits with exponential backoff. An inbound connection ends the wait early.
         """
@@ -183,17 +183,24 @@ class Transport:
 
     # Inbound connections
 
-    async def _authenticate_client(self, sock: socket.socket) -> None:
+    async def accept(self, sock: socket.socket, relay: PeerId | None = None) -> None:
+        """Act as the server of a socket that the listener did not accept: a circuit of `relay`, or a punched hole."""
+        await self.listener.admit(partial(self._authenticate_client, sock, relay))
+
+    async def _authenticate_client(self, sock: socket.socket, relay: PeerId | None = None) -> None:
         """Run the server's side of the handshake, and keep the connection if the client may connect."""
-        tls = await TlsStream.accept(sock, self._server_tls)
+        tls = await TlsStream.accept(sock, self._server_tls, relay)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(tls.abort)
             nonce = secrets.token_bytes(handshake.NONCE_SIZE)
-            handshake.write(tls, handshake.Challenge(nonce, self._incarnation))
+            handshake.write(tls, handshake.Challenge(nonce, self._incarnation, tls.remote, int(time.time())))
             proof = await handshake.read(tls, handshake.Proof)
             try:
                 peer_id, addresses = handshake.check(proof, fingerprint(self._certificate), nonce)
-                self._check_inbound(peer_id, proof.incarnation)
+                if proof.resumes:
+                    self._check_movable(peer_id, proof.resumes, tls)
+                else:
+                    self._check_inbound(peer_id, proof.incarnation)
                 if peer_id not in self._connections and len(self._connections) >= MAX_PEERS:
                     self._evict_for(tls.host)
             except HandshakeFailedError as error:
@@ -203,7 +210,10 @@ class Transport:
                 raise
             handshake.write(tls, handshake.HandshakeResult())
             on_failure.pop_all()
-        self._establish(tls, peer_id, dialed=None)
+        if proof.resumes:
+            self._connections[peer_id].move_to(tls)
+        else:
+            self._establish(tls, peer_id, nonce, dialed=None)
         self._peerstore.update(addresses)
 
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
@@ -227,11 +237,12 @@ class Transport:
         oldest = next(each for each in incoming if subnet_of(each.host) == victim)
         oldest.abort("evicted in favor of a peer from another subnet")
 
-    def _establish(self, tls: TlsStream, peer_id: PeerId, dialed: bytes | None) -> None:
+    def _establish(self, tls: TlsStream, peer_id: PeerId, nonce: bytes, dialed: bytes | None) -> None:
         """Make an authenticated stream the connection to its peer, in place of any earlier one."""
         if peer_id in self._connections:
             self._drop(self._connections[peer_id], "the peer reconnected")
-        connection = self._connections[peer_id] = Connection(tls, peer_id, dialed, self.handlers, self._tasks)
+        connection = Connection(tls, peer_id, nonce, dialed, handlers=self.handlers, tasks=self._tasks)
+        self._connections[peer_id] = connection
         receiving = self._tasks.start(connection.receive())
         self._receiving.add(receiving)
         receiving.add_done_callback(self._receiving.discard)
@@ -240,6 +251,9 @@ class Transport:
         arrival = self._arrivals.pop(peer_id, None)
         if arrival is not None:
             arrival.set()
+        if dialed and connection.relay and self.on_relayed:
+            upgrading = self._tasks.start(self.on_relayed(connection))
+            receiving.add_done_callback(lambda _: upgrading.cancel())
 
     def _drop(self, connection: Connection, why: str) -> None:
         connection.abort(why)
@@ -258,82 +272,122 @@ class Transport:
     # Outbound connections
 
     async def _dial_any(self, peer_id: PeerId, addresses: Iterable[PeerAddress]) -> Connection:
-        failures: list[str] = []
-        for address in addresses:
-            try:
-                await self._dial(address)
-            except (PeerError, OSError) as failure:
-                way = "through " if address.relay else ""
-                why = reason(failure) if isinstance(failure, OSError) else failure
-                failures.append(f"{way}{address.host}:{address.port}: {why}")
-            found = self.connection(peer_id)
-            if found is not None:
-                # Try this address first next time.
-                self._peerstore.update([address])
-                return found
+        cause = "its own dial did not arrive"
+        try:
+            address, tls = await self._open_first(addresses)
+            self._peerstore.update([address])  # to try it first next time
+            await self._authenticate_to(peer_id, tls)
+        except DuplicateConnectionError:
+            await self.wait_connected(peer_id, tcp.HANDSHAKE_SECONDS)  # the peer's own dial has won
+        except (PeerError, OSError) as failure:
+            cause = reason(failure)
+        finally:
+            self._committed.discard(peer_id)
+        found = self.connection(peer_id)
+        if found is not None:
+            return found
         error = PeerUnreachableError(
-            f"peer {peer_id} cannot be reached ({'; '.join(failures) or 'no address is known'})",
+            f"peer {peer_id} cannot be reached ({cause})",
             remedy="check that it is running and that its address is correct",
         )
         self._backoff.record_failure(peer_id, asyncio.get_running_loop().time(), error)
         raise error
 
-    async def _dial(self, address: PeerAddress) -> None:
-        """Dial one address and keep the connection. Raises PeerError or OSError."""
+    async def _open_first(self, addresses: Iterable[PeerAddress]) -> tuple[PeerAddress, TlsStream]:
+        """Race the addresses, relays last, and return the first at which the right peer answers. Raises PeerError.
+
+        Most addresses of a home computer are private, and a dial from elsewhere gets no answer at all.
+        """
+        waiting = sorted(dict.fromkeys(addresses), key=lambda address: address.relay is not None)
+        dials: dict[asyncio.Task[TlsStream], PeerAddress] = {}
+        failures = []
         try:
-            async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
-                await self._authenticate_to(address.peer_id, await self._open(address))
-        except DuplicateConnectionError:
-            await self.wait_connected(address.peer_id, tcp.HANDSHAKE_SECONDS)  # the peer's own dial has won
-        except TimeoutError as error:
-            raise HandshakeFailedError("no response", expected=f"within {tcp.HANDSHAKE_SECONDS:g} s") from error
+            while waiting or dials:
+                if waiting:
+                    address = waiting.pop(0)
+                    dials[asyncio.create_task(self._open(address))] = address
+                patience = HEAD_START_SECONDS if waiting else None
+                done, _ = await asyncio.wait(dials, timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                for dial in done:
+                    address = dials.pop(dial)
+                    try:
+                        return address, dial.result()
+                    except (PeerError, OSError) as failure:
+                        way = "through " if address.relay else ""
+                        failures.append(f"{way}{address.endpoint}: {reason(failure)}")
         finally:
-            self._committed.discard(address.peer_id)
+            for dial in dials:
+                if dial.done() and not dial.cancelled() and dial.exception() is None:
+                    dial.result().abort()
+            await cancel_all(dials)
+        raise PeerUnreachableError("; ".join(failures) or "no address is known")
 
-    async def _open(self, address: PeerAddress) -> socket.socket:
-        """Connect a socket, directly or through a relay."""
-        if address.relay is None:
-            async with asyncio.timeout(CONNECT_SECONDS):
-                return await tcp.connected_socket(address.host, address.port)
-        await self.connect(address.relay, [PeerAddress(address.host, address.port, address.relay)])
-        port = self.addresses[0].port if self.dialable else 0
-        sock = await self.tunnels.open(address.relay, address.peer_id, port)
-        if self.connection(address.peer_id) is not None:
-            sock.close()
-            raise DuplicateConnectionError("the peer dialed back")
-        return sock
+    async def _open(self, address: PeerAddress) -> TlsStream:
+        """Open a stream to the peer, directly or through a relay. Raises PeerError or OSError."""
+        async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
+            if address.relay is None:
+                async with asyncio.timeout(tcp.CONNECT_SECONDS):
+                    sock = await tcp.connected_socket(address.host, address.port)
+            else:
+                # The peer may know its relay by an IP version that this node lacks.
+                named = PeerAddress(address.host, address.port, address.relay)
+                await self.connect(address.relay, [named, *self.direct_addresses(address.relay)])
+                sock = await self.tunnels.open(address.relay, address.peer_id)
+            return await TlsStream.connect(sock, address.peer_id, address.relay)
 
-    async def _authenticate_to(self, peer_id: PeerId, sock: socket.socket) -> None:
+    async def _authenticate_to(self, peer_id: PeerId, tls: TlsStream) -> None:
         """Run the client's side of the handshake, and keep the connection if the server accepts it."""
-        tls = await TlsStream.connect(sock, peer_id)
-        with contextlib.ExitStack() as on_failure:
-            on_failure.callback(tls.abort)
-            server = fingerprint(tls.certificate)
-            challenge = await handshake.read(tls, handshake.Challenge)
+        async with _handshaking(tls) as challenge:
             if self.connection(peer_id) is not None:
                 raise DuplicateConnectionError("an inbound connection was established first")
             self._committed.add(peer_id)  # the server may accept from now on, so peer IDs must break a tie
-            proof = handshake.prove(self._identity, server, challenge.nonce, self._incarnation, self.addresses)
-            handshake.write(tls, proof)
-            result = await handshake.read(tls, handshake.HandshakeResult)
-            if result.refusal:
-                raise handshake.refusal_error(result, peer_id)
-            on_failure.pop_all()
-        self._establish(tls, peer_id, dialed=challenge.incarnation)
+            await self._prove(peer_id, tls, challenge)
+        self._establish(tls, peer_id, challenge.nonce, dialed=challenge.incarnation)
 
-    async def _reverse(self, relay: PeerId, address: PeerAddress) -> None:
-        """Try to dial a peer that asks for a circuit, so that the pair's traffic does not cross the relay.
+    async def _prove(
+        self, peer_id: PeerId, tls: TlsStream, challenge: handshake.Challenge, resumes: bytes = b""
+    ) -> None:
+        server = fingerprint(tls.certificate)
+        proof = handshake.prove(self._identity, server, challenge.nonce, self._incarnation, self.addresses)
+        handshake.write(tls, msgspec.structs.replace(proof, resumes=resumes))
+        result = await handshake.read(tls, handshake.HandshakeResult)
+        if result.refusal:
+            raise handshake.refusal_error(result, peer_id)
 
-        The request is unauthenticated, so only this node's own relays are heeded, and a failure causes no backoff.
-        """
-        # A relay on the internet must not be able to point this node at its own machine or network.
-        hosts = [own.host for own in self.addresses if own.relay == relay]
-        if not hosts or (_is_global(hosts[0]) and not _is_global(address.host)) or self._dial_backs.locked():
-            return
-        lock = self._locks.setdefault(address.peer_id, asyncio.Lock())
-        try:
-            async with self._dial_backs, asyncio.timeout(CONNECT_SECONDS), lock:
-                if self.connection(address.peer_id) is None:
-                    await self._dial(address)
-        except (PeerError, OSError) as error:
-            log.debug("cannot dial back %s: %r", address, error)
+    # Leaving a relay
+
+    async def move_to_any(self, connection: Connection, addresses: Iterable[PeerAddress]) -> None:
+        """Continue a relayed connection at the first direct address that answers. Raises PeerError or OSError."""
+        address, tls = await self._open_first(addresses)
+        self._peerstore.update([address])
+        await self._move(connection, tls)
+
+    async def move_to_socket(self, connection: Connection, sock: socket.socket) -> None:
+        """Continue a relayed connection on a socket that the peer passes to `accept`. Raises PeerError or OSError."""
+        async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
+            tls = await TlsStream.connect(sock, connection.peer_id)
+        await self._move(connection, tls)
+
+    async def _move(self, connection: Connection, tls: TlsStream) -> None:
+        async with _handshaking(tls) as challenge:
+            await self._prove(connection.peer_id, tls, challenge, resumes=connection.nonce)
+            self._check_movable(connection.peer_id, connection.nonce, tls)  # it may have closed meanwhile
+        connection.move_to(tls)
+
+    def _check_movable(self, peer_id: PeerId, nonce: bytes, target: TlsStream) -> None:
+        connection = self.connection(peer_id)
+        if connection is None or connection.nonce != nonce:
+            raise HandshakeFailedError("the connection to resume has closed")
+        if connection.relay is None or target.relay is not None:
+            raise HandshakeFailedError("a connection can move only from a relay to a direct path")
+
+
+@contextlib.asynccontextmanager
+async def _handshaking(tls: TlsStream) -> AsyncIterator[handshake.Challenge]:
+    """Yield the server's challenge, and close the stream unless the block succeeds in time."""
+    try:
+        async with asyncio.timeout(tcp.HANDSHAKE_SECONDS):
+            yield await handshake.read(tls, handshake.Challenge)
+    except BaseException:
+        tls.abort()
+        raise

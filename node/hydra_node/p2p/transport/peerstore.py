@@ -9,7 +9,7 @@ from typing import TypeVar
 
 import msgspec
 
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, is_name
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.system.filesystem import write_private
@@ -31,6 +31,8 @@ class PeerStore:
 
     def add(self, addresses: Iterable[PeerAddress]) -> None:
         for address in addresses:
+            if is_name(address.host):  # only the user may make this node query the DNS
+                continue
             old = self._peers.pop(address.peer_id, ())
             self._peers[address.peer_id] = (address, *(a for a in old if a != address))[:MAX_ADDRESSES]
         while len(self._peers) > MAX_PEERS:

@@ -19,7 +19,6 @@ from typing import Annotated, Any
 
 import msgspec
 
-from hydra_node.p2p.address import PeerAddress, is_unicast_ip
 from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerBusyError, PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
@@ -46,16 +45,11 @@ Circuit = tuple[PeerId, str, bytes]
 
 
 class RelayHeader(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number.
-
-    In chunk 0, a source that can be dialed names its `port`, and the relay adds the `host` that it observes.
-    """
+    """A chunk's destination (toward the relay) or source (from the relay), circuit ID and sequence number."""
 
     peer: Annotated[str, msgspec.Meta(max_length=64)]
     circuit: Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]
     number: Annotated[int, msgspec.Meta(ge=0, le=2**62)]
-    port: Annotated[int, msgspec.Meta(ge=0, le=65535)] = 0
-    host: Annotated[str, msgspec.Meta(max_length=45)] = ""
 
 
 def decode(message: Message) -> RelayHeader:
@@ -68,12 +62,17 @@ def decode(message: Message) -> RelayHeader:
 
 
 class Relay:
-    """Server for `relay/1`. `rate` is the total limit in bytes per second; 0 disables relaying."""
+    """Server for `relay/1`. `rate` is the total limit in bytes per second; 0 disables relaying.
+
+    Attributes:
+        uploads: The limit on all that the node uploads, of which relaying is a part.
+    """
 
     def __init__(self, connection: Callable[[PeerId], Connection | None], rate: float) -> None:
         self._connection = connection
         self.enabled = rate > 0
         self._scheduler = UploadScheduler(rate or None)
+        self.uploads = UploadScheduler()
         self.bytes_relayed = 0
 
     async def report(self) -> None:
@@ -92,13 +91,12 @@ class Relay:
         if not self.enabled:
             raise NotRelayedError("relaying is disabled on this peer", remedy="choose another relay")
         await self._scheduler.acquire(sender, len(message.payload))
+        await self.uploads.acquire(sender, len(message.payload))
         connection = self._connection(PeerId(routing.peer))
         if connection is None or routing.peer == sender:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
         self.bytes_relayed += len(message.payload)
-        source = self._connection(sender) if routing.port else None
-        host = source.host if source else ""
-        header = msgspec.msgpack.encode(RelayHeader(sender, routing.circuit, routing.number, routing.port, host))
+        header = msgspec.msgpack.encode(RelayHeader(sender, routing.circuit, routing.number))
         return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)
 
 
@@ -163,33 +161,27 @@ class _Endpoint:
 class Tunnels:
     """All relayed connections that terminate at this node.
 
-    `connection` returns the open connection to a relay, if any. `accept` receives the socket of each inbound circuit.
-    Before that, `reverse(relay, address)` may connect to a source that can be dialed, which makes the circuit needless.
+    `connection` returns the open connection to a relay, if any. `accept(socket, relay)` receives each inbound circuit.
     """
 
     def __init__(
         self,
         connection: Callable[[PeerId], Connection | None],
         tasks: TaskOwner,
-        accept: Callable[[socket.socket], Coroutine[Any, Any, None]],
-        reverse: Callable[[PeerId, PeerAddress], Coroutine[Any, Any, None]],
+        accept: Callable[[socket.socket, PeerId], Coroutine[Any, Any, None]],
     ) -> None:
         self._connection = connection
         self._tasks = tasks
         self._accept = accept
-        self._reverse = reverse
         self._endpoints: dict[Circuit, _Endpoint] = {}
         self._running: dict[Circuit, asyncio.Task[None]] = {}
 
-    async def open(self, relay: PeerId, peer: PeerId, port: int = 0) -> socket.socket:
-        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses.
-
-        If this node's `port` is given, the peer may have connected to it by then.
-        """
+    async def open(self, relay: PeerId, peer: PeerId) -> socket.socket:
+        """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses."""
         circuit = (relay, str(peer), secrets.token_bytes(16))
         near = self._begin(circuit)
         try:
-            await self._send(circuit, 0, b"", port)
+            await self._send(circuit, 0, b"")
         except BaseException:
             near.close()
             raise
@@ -199,16 +191,12 @@ class Tunnels:
         """Handle `relayed/1`. Chunk 0 opens a circuit, and later chunks carry its data."""
         routing = decode(message)
         circuit = (relay, routing.peer, routing.circuit)
-        if routing.number == 0 and routing.port and is_unicast_ip(routing.host):
-            address = PeerAddress(routing.host, routing.port, PeerId(routing.peer))
-            # The source cancels its request once it has accepted the dial, possibly before this side learns of that.
-            await asyncio.shield(self._tasks.start(self._reverse(relay, address)))
         end = self._endpoints.get(circuit)
         if routing.number == 0:
             if end is not None:
                 raise MalformedFrameError("relay circuit is already open")
             # Accept in the background: TLS needs chunks that are sent only after this one is acknowledged.
-            self._tasks.start(self._accept(self._begin(circuit)))
+            self._tasks.start(self._accept(self._begin(circuit), relay))
         elif end is None:
             raise NotRelayedError("relay circuit is closed")
         else:
@@ -220,12 +208,12 @@ class Tunnels:
             if circuit[0] == relay:
                 task.cancel()
 
-    async def _send(self, circuit: Circuit, number: int, chunk: Buffer, port: int = 0) -> None:
+    async def _send(self, circuit: Circuit, number: int, chunk: Buffer) -> None:
         relay, peer, name = circuit
         connection = self._connection(relay)
         if connection is None:
             raise NotRelayedError(f"lost the connection to relay {relay}")
-        header = msgspec.msgpack.encode(RelayHeader(peer, name, number, port))
+        header = msgspec.msgpack.encode(RelayHeader(peer, name, number))
         await connection.request(HOP_PROTOCOL, Message(header, chunk), CHUNK_TIMEOUT)
 
     def _begin(self, circuit: Circuit) -> socket.socket:

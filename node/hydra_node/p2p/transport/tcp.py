@@ -6,10 +6,11 @@ import logging
 import socket
 import sys
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from typing import Any
 
-from hydra_node.p2p.address import is_dualstack, unmap_ipv4
+from hydra_node.p2p.address import Endpoint, is_dualstack, unmap_ipv4
 from hydra_node.p2p.errors import PeerError, PortUnavailableError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.rate_limit import subnet_of
@@ -17,6 +18,7 @@ from hydra_node.p2p.transport.rate_limit import subnet_of
 log = logging.getLogger(__name__)
 
 MAX_PENDING = 128
+CONNECT_SECONDS = 3.0
 HANDSHAKE_SECONDS = 10.0
 ACCEPT_RETRY_SECONDS = 0.1
 MAX_RETRANSMISSION_MS = 2000
@@ -29,6 +31,7 @@ def tune_tcp(connection: socket.socket) -> None:
     CUBIC and Reno repeat slow start after every idle period, which costs several round trips in each training step.
     The timeout doubles during an outage, so a connection would stay silent for up to as long again, or two minutes.
     """
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # unlike uvloop, asyncio skips accepted sockets
     if sys.platform == "linux":
         with contextlib.suppress(OSError):
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, b"bbr")
@@ -36,12 +39,31 @@ def tune_tcp(connection: socket.socket) -> None:
             connection.setsockopt(socket.IPPROTO_TCP, _TCP_RTO_MAX_MS, MAX_RETRANSMISSION_MS)
 
 
-async def connected_socket(host: str, port: int) -> socket.socket:
-    """Open a TCP connection to an IP literal. Raises OSError."""
+def _new_socket(host: str) -> socket.socket:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     sock.setblocking(False)
     tune_tcp(sock)
+    return sock
+
+
+def shared_socket(local: Endpoint) -> socket.socket:
+    """Return a socket bound to a port that further such sockets can bind too. Raises OSError."""
+    sock = _new_socket(local.host)
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        if sys.platform != "win32":  # macOS needs both options, and Windows has only the first
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        sock.bind(local)
+    except OSError:
+        sock.close()
+        raise
+    return sock
+
+
+async def connected_socket(host: str, port: int, source: Endpoint | None = None) -> socket.socket:
+    """Open a TCP connection to an IP literal, from any port or from the shared port `source`. Raises OSError."""
+    sock = _new_socket(host) if source is None else shared_socket(source)
     try:
         await asyncio.get_running_loop().sock_connect(sock, (host, port))
     except BaseException:
@@ -78,15 +100,15 @@ class Listener:
         """Stop listening and drop the unauthenticated connections."""
         await self._tasks.close()
 
-    async def admit(self, client: socket.socket, host: str = "") -> None:
-        """Authenticate a client within the limits. `host` is empty for a relayed one."""
+    async def admit(self, authenticate: Callable[[], Awaitable[None]], host: str = "") -> None:
+        """Authenticate a client within the limits. `host` is empty for one that came by way of a relay."""
         deadline = asyncio.timeout(HANDSHAKE_SECONDS)
         try:
             async with deadline:
                 self._pending[deadline] = subnet_of(host)
                 if len(self._pending) > MAX_PENDING:
                     self._evict()
-                await self._authenticate(client)
+                await authenticate()
         except (PeerError, OSError) as error:
             log.debug("a client from %s did not authenticate: %r", host or "a relay", error)
         finally:
@@ -107,4 +129,4 @@ class Listener:
                 log.warning("cannot accept connection: %s", error)
                 await asyncio.sleep(ACCEPT_RETRY_SECONDS)
             else:
-                self._tasks.start(self.admit(client, unmap_ipv4(address[0])))
+                self._tasks.start(self.admit(partial(self._authenticate, client), unmap_ipv4(address[0])))

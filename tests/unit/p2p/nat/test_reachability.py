@@ -2,9 +2,9 @@
 
 import pytest
 
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, local_hosts
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.node.peer import DialBackReport, DialBackResult, addresses, local_hosts
+from hydra_node.p2p.nat.reachability import DialBackReport, DialBackResult, addresses
 
 ME, *OTHERS = (Identity.from_seed(bytes([n]) * 32).peer_id for n in range(5))
 HOME = PeerAddress("192.168.1.7", 4001, ME)
@@ -12,7 +12,7 @@ RELAYS = [PeerAddress(f"203.0.113.{n}", 4001, peer) for n, peer in enumerate(OTH
 
 
 def saw(place: int, host: str, failure: str = "", relays: bool = True) -> DialBackReport:
-    return DialBackReport(RELAYS[place], DialBackResult(host, failure, relays))
+    return DialBackReport(RELAYS[place], 4001, DialBackResult(host, failure, relays))
 
 
 def test_undialable_node_advertises_two_relays() -> None:
@@ -23,6 +23,10 @@ def test_undialable_node_advertises_two_relays() -> None:
 def test_public_node_needs_no_relay() -> None:
     heard = [saw(0, "8.8.8.8"), saw(1, "8.8.8.8", "late")]
     assert addresses([HOME], heard) == [PeerAddress("8.8.8.8", 4001, ME), HOME]
+
+
+def test_node_that_is_open_only_over_ipv6_keeps_its_relay() -> None:
+    assert RELAYS[0].circuit_to(ME) in addresses([HOME], [saw(0, "2a0e:1::2")])
 
 
 def test_private_node_advertises_a_relay() -> None:

@@ -1,0 +1,66 @@
+"""The DHT for a node whose network blocks UDP.
+
+While no datagram arrives from the internet, the node repeats its requests over connections to the same addresses, since
+every peer uses one port number for UDP and TCP. It keeps sending datagrams too, so it notices when UDP works again.
+"""
+
+import asyncio
+import logging
+
+from cachetools import LRUCache
+
+from hydra_node.p2p.address import Endpoint, PeerAddress
+from hydra_node.p2p.dht.messages import Address
+from hydra_node.p2p.dht.rpc import REQUEST_SECONDS, DhtProtocol
+from hydra_node.p2p.errors import PeerError, UnexpectedFrameError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.manager import MAX_PEERS, Transport
+from hydra_node.p2p.transport.probe import probe
+
+log = logging.getLogger(__name__)
+
+PROTOCOL = "dht/1"
+MAX_REQUESTS = 64
+
+
+class DhtOverTcp:
+    """Client and server of `dht/1`, whose request and response each hold one datagram."""
+
+    def __init__(self, dht: DhtProtocol, transport: Transport, tasks: TaskOwner) -> None:
+        self._dht = dht
+        self._transport = transport
+        self._tasks = tasks
+        self._peers = LRUCache[Address, PeerId](MAX_PEERS)
+        self._requests = asyncio.Semaphore(MAX_REQUESTS)
+        self._needed = False
+
+    def send(self, datagram: bytes, address: Address, is_repeat: bool) -> None:
+        """Send a request in the background. Until UDP has proved to be blocked, it gets the first attempt alone."""
+        if (is_repeat or self._needed) and not self._requests.locked():
+            self._tasks.start(self._request(datagram, address))
+
+    async def serve(self, sender: PeerId, message: Message) -> Message:
+        """Answer a request. Raises PeerError."""
+        host = self._transport.host_of(sender)
+        if not host:  # a relay would hide the subnet, to which the DHT's limits apply
+            raise UnexpectedFrameError("DHT requests need a direct connection")
+        return Message(self._dht.answer(message.body, host))
+
+    async def _request(self, datagram: bytes, address: Address) -> None:
+        try:
+            async with self._requests:
+                # A contact has only the hash of its peer ID. The DHT checks that against the signed response.
+                peer_id = self._peers.get(address) or (await probe(Endpoint(*address), None)).peer_id
+                self._peers[address] = peer_id
+                connection = await self._transport.connect(peer_id, [PeerAddress(*address, peer_id)])
+                response = await connection.request(PROTOCOL, Message(datagram), REQUEST_SECONDS)
+        except PeerError as error:
+            self._peers.pop(address, None)
+            log.debug("a DHT request over TCP failed: %s", error)
+            return
+        if not self._needed and not self._dht.hears_udp:
+            self._needed = True
+            log.warning("UDP is blocked on the way to %s; finding peers over TCP instead", Endpoint(*address))
+        self._dht.receive(response.body, address)

@@ -1,0 +1,85 @@
+"""TCP hole punching: two peers dial each other at once, and each router takes the other's SYN for an answer.
+
+This needs routers that give a local port the same external port for every destination (RFC 5382, REQ-1). A peer can
+then learn that port from a third one. A symmetric NAT picks a new port for each destination, and cannot be punched.
+
+Follows Ford, Srisuresh and Kegel, "Peer-to-Peer Communication Across Network Address Translators", 2005, section 4.
+"""
+
+import asyncio
+import contextlib
+import random
+import socket
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+
+from hydra_node.p2p.address import ANY_IPV4, Endpoint, PeerAddress, is_public
+from hydra_node.p2p.errors import PeerUnreachableError
+from hydra_node.p2p.transport import tcp
+from hydra_node.p2p.transport.probe import probing
+
+PUNCH_SECONDS = 5.0
+"""Long enough for the operating system to repeat a lost SYN twice."""
+MAX_REDIAL_SECONDS = 0.05
+_REMOTE_IPV6 = ("2001:db8::1", 9)
+
+
+@dataclass(frozen=True, slots=True)
+class Hole:
+    """A reserved `local` port, and the `external` address under which it appears on the internet."""
+
+    local: Endpoint
+    external: Endpoint
+
+    @property
+    def keeps_port(self) -> bool:
+        """Whether the router has kept the port number. One that has not may be a symmetric NAT."""
+        return self.local.port == self.external.port
+
+    async def punch(self, remote: Endpoint) -> socket.socket:
+        """Connect to a peer that is dialing this hole at the same time. Raises TimeoutError."""
+        async with asyncio.timeout(PUNCH_SECONDS):
+            while True:
+                try:
+                    return await tcp.connected_socket(remote.host, remote.port, source=self.local)
+                except OSError:
+                    # Some routers reject a SYN that comes early. Random pauses let two later ones cross on the way.
+                    await asyncio.sleep(random.uniform(0, MAX_REDIAL_SECONDS))
+
+
+@contextlib.asynccontextmanager
+async def ipv4_hole(observer: PeerAddress) -> AsyncIterator[Hole]:
+    """Reserve a port, and ask `observer` what the router makes of it. Raises PeerError or OSError.
+
+    It is never the listening port. Sharing that would let other programs take its connections on Windows.
+    """
+    with tcp.shared_socket(Endpoint(ANY_IPV4, 0)) as reserved:
+        local = Endpoint(*reserved.getsockname())
+        # The connection stays open, because a router may forget a mapping that nothing uses.
+        async with probing(observer.endpoint, observer.peer_id, source=local) as seen:
+            yield Hole(local, seen.observed)
+
+
+@contextlib.asynccontextmanager
+async def ipv6_hole() -> AsyncIterator[Hole]:
+    """Reserve a port. IPv6 routers filter but do not translate, so it needs no observer. Raises like `ipv4_hole`."""
+    with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as route:
+        route.connect(_REMOTE_IPV6)  # sends nothing, but selects the address that this machine uses on the internet
+        host = route.getsockname()[0]
+    if not is_public(host):
+        raise PeerUnreachableError("no public IPv6 address")
+    with tcp.shared_socket(Endpoint(host, 0)) as reserved:
+        local = Endpoint(host, reserved.getsockname()[1])
+        yield Hole(local, local)
+
+
+async def seems_symmetric(observers: Sequence[PeerAddress]) -> bool:
+    """Return whether two IPv4 observers see different ports or, if there is only one, whether it sees a changed port.
+
+    Raises PeerError or OSError.
+    """
+    async with ipv4_hole(observers[0]) as hole:
+        if len(observers) == 1:
+            return not hole.keeps_port
+        async with probing(observers[1].endpoint, observers[1].peer_id, source=hole.local) as second:
+            return second.observed != hole.external

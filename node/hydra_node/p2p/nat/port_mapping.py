@@ -1,0 +1,111 @@
+"""Ask the home router to forward a port to this machine, with UPnP IGD."""
+
+import asyncio
+import logging
+import random
+import threading
+
+import miniupnpc
+
+from hydra_node.p2p.address import is_public
+from hydra_node.p2p.errors import PeerError
+
+log = logging.getLogger(__name__)
+
+LEASE_SECONDS = 1200
+"""How long a mapping outlives a process that was killed."""
+DISCOVERY_MS = 1000
+OTHER_PORTS = 3
+"""Random external ports to try if another machine in the home has taken this node's number."""
+_DYNAMIC_PORTS = range(49152, 65536)
+_PERMANENT = 0
+
+
+class PortMapping:
+    """The forwarding of one port, for TCP and UDP.
+
+    Attributes:
+        external_port: The router's port that leads to this machine, or None.
+        failure: Why there is no mapping, after an attempt.
+    """
+
+    def __init__(self, port: int) -> None:
+        self.external_port: int | None = None
+        self.failure = ""
+        self._port = port
+        self._router: miniupnpc.UPnP | None = None
+        self._leases: set[tuple[int, str]] = set()
+        # A canceled `renew` continues on its thread, and must not add a lease after `remove` has finished.
+        self._lock = threading.Lock()
+
+    async def renew(self) -> None:
+        """Create the mapping or extend its lease. The attributes tell the outcome."""
+        await asyncio.to_thread(self._renew)
+
+    async def remove(self) -> None:
+        """Close the port again."""
+        await asyncio.to_thread(self._remove)
+
+    def _renew(self) -> None:
+        with self._lock:
+            try:
+                self._router = self._router or _find_router()
+                self.external_port = self._map(self._router)
+                self.failure = ""
+            except PeerError as error:
+                # The router may have restarted, or this machine may have moved, so the next attempt searches again.
+                self._router = None
+                self._leases.clear()
+                self.external_port = None
+                self.failure = str(error)
+
+    def _map(self, router: miniupnpc.UPnP) -> int:
+        """Forward the first external port that the router grants, and return it. Raises PeerError."""
+        for external in (self.external_port or self._port, *random.sample(_DYNAMIC_PORTS, OTHER_PORTS)):
+            refusal = self._lease(router, external, "TCP")
+            if not refusal:
+                self._lease(router, external, "UDP")  # without it, the node still uses the DHT as a client
+                return external
+        raise PeerError(f"the router refused to open a port with UPnP ({refusal})")
+
+    def _lease(self, router: miniupnpc.UPnP, external: int, protocol: str) -> str:
+        """Request one mapping. Return the router's reason if it refuses, and "" otherwise."""
+        for seconds in (LEASE_SECONDS, _PERMANENT):
+            try:
+                router.addportmapping(external, protocol, router.lanaddr, self._port, "Hydra", "", seconds)
+            except Exception as error:  # noqa: BLE001  miniupnpc raises the base class
+                refusal = str(error)
+                if refusal != "OnlyPermanentLeasesSupported":
+                    break
+            else:
+                self._leases.add((external, protocol))
+                return ""
+        return refusal
+
+    def _remove(self) -> None:
+        with self._lock:
+            self.external_port = None
+            while self._router is not None and self._leases:
+                external, protocol = self._leases.pop()
+                try:
+                    self._router.deleteportmapping(external, protocol)
+                except Exception as error:  # noqa: BLE001
+                    log.warning("the router did not close %s port %d: %s", protocol, external, error)
+
+
+def _find_router() -> miniupnpc.UPnP:
+    """Search the local network for a router that is directly on the internet. Raises PeerError."""
+    router = miniupnpc.UPnP()
+    router.discoverdelay = DISCOVERY_MS
+    try:
+        router.discover()
+        router.selectigd()
+    except Exception as error:
+        raise PeerError("no router offers UPnP") from error
+    try:
+        external_host = router.externalipaddress()
+    except Exception as error:
+        raise PeerError(f"the router does not tell its public address ({error})") from error
+    if not is_public(external_host):  # some routers report a private address as an empty one
+        raise PeerError("the router is behind another router or the provider's NAT (double NAT)")
+    return router

@@ -1,0 +1,241 @@
+"""Whether a node can be dialed, and which addresses it advertises (like libp2p's AutoNAT and AutoRelay).
+
+The node asks a few dialable peers, its observers, to dial it back. If those on the internet cannot, it asks the router
+to open the port. As long as that does not help, it advertises the observers as its relays.
+
+A `reach/1` server dials only the request's observed IP address, so it cannot be made to dial third parties.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Annotated
+
+import msgspec
+
+from hydra_node.p2p.address import ANY_IPV4, Endpoint, PeerAddress, is_loopback, is_public, is_unicast_ip, local_hosts
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.nat.port_mapping import PortMapping
+from hydra_node.p2p.transport.frames import Message, decode_body
+from hydra_node.p2p.transport.manager import Transport
+from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES
+from hydra_node.p2p.transport.probe import probe
+
+log = logging.getLogger(__name__)
+
+DIAL_BACK_PROTOCOL = "reach/1"
+MAX_OBSERVERS = 3
+RELAYS = 2
+CONCURRENT_PROBES = 8
+REQUEST_SECONDS = 15.0
+FIRST_RETRY_SECONDS = 0.5
+MAX_RETRY_SECONDS = 10.0
+CHECK_SECONDS = 60.0
+MAX_FAILURE_TEXT = 256
+
+
+class DialBack(msgspec.Struct, frozen=True, array_like=True):
+    """A request to dial the sender back on `port`."""
+
+    port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
+
+
+class DialBackResult(msgspec.Struct, frozen=True, array_like=True):
+    """The requester's observed IP address, the dial error (empty on success), and whether the responder relays."""
+
+    host: Annotated[str, msgspec.Meta(max_length=45)]
+    failure: Annotated[str, msgspec.Meta(max_length=MAX_FAILURE_TEXT)]
+    relays: bool
+
+
+@dataclass(frozen=True, slots=True)
+class DialBackReport:
+    """The `result` that the observer `at` an address had when it dialed this node's `port`."""
+
+    at: PeerAddress
+    port: int
+    result: DialBackResult
+
+
+def addresses(own: Sequence[PeerAddress], reports: Sequence[DialBackReport]) -> list[PeerAddress]:
+    """Return the addresses to advertise, best first: confirmed external, local, then relayed."""
+    peer_id = own[0].peer_id
+    reached = [PeerAddress(host, port, peer_id) for host, port in _confirmed(reports)]
+    direct = list(dict.fromkeys([*reached, *own]))[: MAX_ADDRESSES - RELAYS]
+    # An open IPv6 port does not replace the relays, because many peers have only IPv4.
+    if any(is_public(address.host) and not address.endpoint.is_ipv6 for address in reached):
+        return direct
+    relayed = [report.at.circuit_to(peer_id) for report in reports if report.result.relays]
+    return [*direct, *relayed[:RELAYS]]
+
+
+def _confirmed(reports: Sequence[DialBackReport]) -> list[Endpoint]:
+    reached = [Endpoint(report.result.host, report.port) for report in reports if not report.result.failure]
+    return list(dict.fromkeys(reached))
+
+
+class Reachability:
+    """Client and server of `reach/1`.
+
+    Args:
+        transport: The node's connections.
+        bound: The address on which the node listens.
+        advertise: The IP address that its user says peers can dial, if any.
+        relays: Whether this node relays for others.
+
+    Attributes:
+        reports: What the observers said in the latest check.
+        mapping: The port on the router. The node's owner must `remove` it at the end.
+    """
+
+    def __init__(self, transport: Transport, bound: PeerAddress, advertise: str | None, *, relays: bool) -> None:
+        self.reports: list[DialBackReport] = []
+        self.mapping = PortMapping(bound.port)
+        self._transport = transport
+        self._bound = bound
+        self._advertise = advertise
+        self._relays = relays
+        self._lost = asyncio.Event()
+
+    @property
+    def confirmed(self) -> list[Endpoint]:
+        """The endpoints at which observers have reached this node."""
+        return _confirmed(self.reports)
+
+    @property
+    def is_behind_router(self) -> bool:
+        """Whether peers on the internet are known to reach at most the mapped port of this machine."""
+        refused = any(is_public(report.at.host) for report in self.reports) and not self.confirmed
+        return refused or self.mapping.external_port is not None
+
+    def own_addresses(self) -> list[PeerAddress]:
+        """Return the addresses that the node knows without asking. They change when a laptop changes networks."""
+        hosts = [self._advertise] if self._advertise else local_hosts(self._bound.host)
+        return [PeerAddress(host, self._bound.port, self._bound.peer_id) for host in hosts[:MAX_ADDRESSES]]
+
+    def own_hosts(self) -> list[str]:
+        """Return the IP addresses of this machine and of its router."""
+        return [*local_hosts("::"), *local_hosts(ANY_IPV4), *(report.result.host for report in self.reports)]
+
+    async def serve(self, sender: PeerId, message: Message) -> Message:
+        """Dial the requester back. Raises MalformedFrameError."""
+        request = decode_body(DialBack, message.body)
+        host = self._transport.host_of(sender)
+        failure = "the request came through a relay"
+        if host:
+            failure = await _dial_error(PeerAddress(host, request.port, sender))
+        return Message(msgspec.msgpack.encode(DialBackResult(host, failure[:MAX_FAILURE_TEXT], self._relays)))
+
+    def disconnected(self, peer_id: PeerId) -> None:
+        """Check again at once if the peer was an observer: a relay may have died, or the router has a new address."""
+        if any(report.at.peer_id == peer_id for report in self.reports):
+            self._lost.set()
+
+    async def run(
+        self,
+        candidates: Callable[[], Awaitable[list[PeerAddress]]],
+        announce: Callable[[list[PeerAddress], bool], Awaitable[None]],
+    ) -> None:
+        """Keep the addresses, the relays and the port mapping up to date until canceled.
+
+        `candidates` returns peers to ask, best first. `announce(addresses, dialable)` is called when either changes.
+        """
+        announced = (self._transport.addresses, True)
+        logged = ""
+        retry = FIRST_RETRY_SECONDS
+        while True:
+            self._lost.clear()
+            await self.observe(await candidates())
+            dialable = bool(self.confirmed) or not self.reports
+            current = (addresses(self.own_addresses(), self.reports), dialable)
+            if current != announced:
+                announced = current
+                await announce(*current)  # before the search for a router, so that the relays serve meanwhile
+            if await self.map_port():
+                continue
+            if self.reports and self.describe() != logged:
+                logged = self.describe()
+                log.info("peers reach this node %s", logged)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CHECK_SECONDS if self.reports else retry):
+                    await self._lost.wait()
+            retry = FIRST_RETRY_SECONDS if self.reports else min(2 * retry, MAX_RETRY_SECONDS)
+
+    def describe(self) -> str:
+        """Say how peers reach this node."""
+        if self.confirmed:
+            host, port = self.confirmed[0]
+            means = ", which the router opened with UPnP" if self.mapping.external_port else ""
+            return f"directly at {host} port {port}{means}"
+        if any(report.result.relays for report in self.reports):
+            return f"by hole punching or through a relay, because {self.obstacle()}"
+        return f"not at all, because {self.obstacle()}, and no peer offers to relay"
+
+    def obstacle(self) -> str:
+        """Say why the observers could not dial this node."""
+        if self.mapping.external_port:
+            return "a firewall blocks the port that the router has opened"
+        return self.mapping.failure or "a router or firewall blocks the port"
+
+    async def map_port(self) -> bool:
+        """Create or renew the port mapping if the node needs one. Return whether the external port has changed.
+
+        A node whose peers are all on a private network never opens itself to the internet.
+        """
+        # The first node of a network has no observers, but its user has named the router's address.
+        claimed = self._advertise or ""
+        announces_router = is_public(claimed) and claimed not in local_hosts(self._bound.host) and not self.confirmed
+        if is_loopback(self._bound.host) or not (self.is_behind_router or announces_router):
+            return False
+        before = self.mapping.external_port
+        await self.mapping.renew()
+        return self.mapping.external_port != before
+
+    async def observe(self, candidates: Sequence[PeerAddress]) -> None:
+        """Replace `reports` with those of the first candidates that can be dialed, and can thus serve as relays."""
+        public = [address for address in candidates if is_public(address.host)]
+        private = [address for address in candidates if not is_public(address.host)]
+        # That a machine in the same home gets through says nothing about the router.
+        self.reports = await self._collect(public) or await self._collect(private)
+
+    async def request_dial_back(self, address: PeerAddress, port: int) -> DialBackResult:
+        """Ask the peer at `address` to dial back on `port`, connecting first if necessary. Raises PeerError."""
+        connection = await self._transport.connect(address.peer_id, [address])
+        request = Message(msgspec.msgpack.encode(DialBack(port)))
+        response = await connection.request(DIAL_BACK_PROTOCOL, request, REQUEST_SECONDS)
+        return decode_body(DialBackResult, response.body)
+
+    async def _collect(self, candidates: Sequence[PeerAddress]) -> list[DialBackReport]:
+        """Try the candidates in batches, since those that have left take seconds to time out."""
+        for start in range(0, len(candidates), CONCURRENT_PROBES):
+            batch = candidates[start : start + CONCURRENT_PROBES]
+            errors = await asyncio.gather(*map(_dial_error, batch))
+            observers: dict[PeerId, PeerAddress] = {}
+            for address, error in zip(batch, errors, strict=True):
+                if not error and len(observers) < MAX_OBSERVERS:
+                    observers.setdefault(address.peer_id, address)
+            reports = [report for report in await asyncio.gather(*map(self._ask, observers.values())) if report]
+            if reports:
+                return reports
+        return []
+
+    async def _ask(self, observer: PeerAddress) -> DialBackReport | None:
+        port = self.mapping.external_port or self._bound.port
+        try:
+            result = await self.request_dial_back(observer, port)
+        except PeerError as error:
+            log.debug("dial-back request to peer %s failed: %s", observer.peer_id, error)
+            return None
+        return DialBackReport(observer, port, result) if is_unicast_ip(result.host) else None
+
+
+async def _dial_error(address: PeerAddress) -> str:
+    """Return why an address cannot be dialed, or "" if it can."""
+    try:
+        await probe(address.endpoint, address.peer_id)
+    except PeerError as error:
+        return error.what
+    return ""

@@ -1,0 +1,204 @@
+"""Moves relayed connections to a direct path, like libp2p's DCUtR.
+
+The peer that opened the circuit leads, over the relayed connection itself, which is authenticated and encrypted:
+
+    reverse/1   Both name the endpoints at which they can be dialed, if any. The follower dials first, then the leader.
+    punch/1     Both name a hole and dial each other at the same moment, over IPv6 and then over IPv4.
+
+The connection is in use all the while, and `Connection.move_to` loses no message. Failed attempts are repeated less
+and less often.
+"""
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Iterator, Sequence
+from functools import partial
+from ipaddress import ip_address, ip_network
+from typing import Annotated
+
+import msgspec
+
+from hydra_node.p2p.address import Endpoint, PeerAddress, is_public, is_unicast_ip
+from hydra_node.p2p.errors import PeerBusyError, PeerError, PeerUnreachableError, UnexpectedFrameError, reason
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.nat.hole_punching import Hole, ipv4_hole, ipv6_hole
+from hydra_node.p2p.nat.reachability import MAX_OBSERVERS, Reachability
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.connection import Connection
+from hydra_node.p2p.transport.frames import Message, decode_body
+from hydra_node.p2p.transport.manager import Transport
+
+log = logging.getLogger(__name__)
+
+REVERSE_PROTOCOL = "reverse/1"
+PUNCH_PROTOCOL = "punch/1"
+REQUEST_SECONDS = 30.0
+FIRST_RETRY_SECONDS = 1.0
+MAX_RETRY_SECONDS = 300.0
+MAX_FOLLOWED = 32
+"""Concurrent dials that other peers have asked for. Further peers stay on their circuits until they retry."""
+_HOME_PREFIX_BITS = {4: 32, 6: 64}
+
+
+class Listening(msgspec.Struct, frozen=True, array_like=True):
+    """The endpoints at which others have dialed the sender."""
+
+    endpoints: Annotated[list[Endpoint], msgspec.Meta(max_length=MAX_OBSERVERS)]
+
+
+def may_dial(host: str, relay_host: str, own_hosts: Sequence[str]) -> bool:
+    """Return whether a peer that came through the relay at `relay_host` may have this node dial `host`.
+
+    A stranger must not reach what this node's firewall protects: the machine, its router and its local network, which
+    with IPv6 has public addresses too. Private addresses are acceptable only if the relay is on a private network.
+    """
+    if not is_unicast_ip(host):
+        return False
+    target = ip_address(host)
+    if target.is_loopback or target.is_link_local:
+        return False
+    for own in map(ip_address, own_hosts):
+        if target in ip_network((own, _HOME_PREFIX_BITS[own.version]), strict=False):
+            return False
+    relay_is_private = bool(relay_host) and not is_public(relay_host)
+    return is_public(host) or relay_is_private
+
+
+class Upgrader:
+    """Both sides of the upgrade, for all connections of a node. Its background work belongs to `tasks`."""
+
+    def __init__(self, transport: Transport, reachability: Reachability, tasks: TaskOwner) -> None:
+        self._transport = transport
+        self._reachability = reachability
+        self._tasks = tasks
+        self._followed = 0
+
+    # The leader
+
+    async def lead(self, connection: Connection) -> None:
+        """Try to upgrade a relayed connection that this node has dialed, until it is direct or closed."""
+        ways = {
+            "open port": self._reverse,
+            "IPv6": partial(self._punch, ipv6=True),
+            "IPv4": partial(self._punch, ipv6=False),
+            "known addresses": self._redial,
+        }
+        delay = FIRST_RETRY_SECONDS
+        level = logging.INFO
+        while True:
+            failures = []
+            for name, attempt in ways.items():
+                if connection.closing or connection.relay is None:
+                    return
+                try:
+                    await attempt(connection)
+                    return
+                except (PeerError, OSError) as error:
+                    failures.append(f"{name}: {reason(error)}")
+            log.log(level, "traffic with peer %s stays on a relay (%s)", connection.peer_id, "; ".join(failures))
+            level = logging.DEBUG
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, MAX_RETRY_SECONDS)
+
+    async def _reverse(self, connection: Connection) -> None:
+        response = await connection.request(REVERSE_PROTOCOL, self._listening(), REQUEST_SECONDS)
+        if connection.relay is not None:
+            await self._dial(connection, decode_body(Listening, response.body))
+
+    async def _punch(self, connection: Connection, *, ipv6: bool) -> None:
+        async with self._hole(connection, ipv6=ipv6) as hole:
+            offer = Message(msgspec.msgpack.encode(hole.external))
+            response = await connection.request(PUNCH_PROTOCOL, offer, REQUEST_SECONDS)
+            remote = decode_body(Endpoint, response.body)
+            self._check_target(connection, remote, hole.external)
+            try:
+                sock = await hole.punch(remote)
+            except TimeoutError:
+                suspect = "the peer's router" if hole.keeps_port else "this machine's router"
+                raise PeerUnreachableError(f"hole punching failed, so {suspect} may be a symmetric NAT") from None
+            await self._transport.move_to_socket(connection, sock)
+
+    async def _redial(self, connection: Connection) -> None:
+        """Repeat the ordinary dial. Between two machines in one home, the relay may merely have answered first."""
+        await self._transport.move_to_any(connection, self._transport.direct_addresses(connection.peer_id))
+
+    # The follower
+
+    async def serve_reverse(self, sender: PeerId, message: Message) -> Message:
+        """Dial the leader's endpoints, and answer with this node's. The leader is not told why a dial failed."""
+        listening = decode_body(Listening, message.body)
+        with self._following(sender) as connection:
+            try:
+                await self._dial(connection, listening)
+            except (PeerError, OSError) as error:
+                log.debug("cannot dial peer %s back: %s", sender, reason(error))
+        return self._listening()
+
+    async def serve_punch(self, sender: PeerId, message: Message) -> Message:
+        """Answer with a hole, and punch it at the moment when the answer reaches the leader."""
+        remote = decode_body(Endpoint, message.body)
+        async with contextlib.AsyncExitStack() as stack:
+            connection = stack.enter_context(self._following(sender))
+            try:
+                hole = await stack.enter_async_context(self._hole(connection, ipv6=remote.is_ipv6))
+                self._check_target(connection, remote, hole.external)
+                round_trip = await connection.round_trip(REQUEST_SECONDS)
+            except OSError as error:
+                raise PeerUnreachableError(reason(error)) from error
+            self._tasks.start(self._follow_punch(hole, remote, round_trip / 2, stack.pop_all()))
+        return Message(msgspec.msgpack.encode(hole.external))
+
+    async def _follow_punch(self, hole: Hole, remote: Endpoint, delay: float, held: contextlib.AsyncExitStack) -> None:
+        async with held:
+            await asyncio.sleep(delay)
+            try:
+                sock = await hole.punch(remote)
+            except TimeoutError:
+                log.debug("hole punching to %s timed out", remote)
+            else:
+                await self._transport.accept(sock)  # both have dialed, so the leader acts as the TLS client
+
+    @contextlib.contextmanager
+    def _following(self, leader: PeerId) -> Iterator[Connection]:
+        """Take one of the MAX_FOLLOWED places, and yield the relayed connection to `leader`. Raises PeerError."""
+        connection = self._transport.connection(leader)
+        if connection is None or connection.relay is None:
+            raise UnexpectedFrameError("the connection is not relayed")
+        if self._followed >= MAX_FOLLOWED:
+            raise PeerBusyError("too many connections are being upgraded", remedy="retry later")
+        self._followed += 1
+        try:
+            yield connection
+        finally:
+            self._followed -= 1
+
+    # Both
+
+    def _listening(self) -> Message:
+        return Message(msgspec.msgpack.encode(Listening(self._reachability.confirmed)))
+
+    async def _dial(self, connection: Connection, listening: Listening) -> None:
+        for endpoint in listening.endpoints:
+            self._check_target(connection, endpoint)
+        addresses = [PeerAddress(host, port, connection.peer_id) for host, port in listening.endpoints]
+        await self._transport.move_to_any(connection, addresses)
+
+    def _check_target(self, connection: Connection, target: Endpoint, *own: Endpoint) -> None:
+        relay_host = self._transport.host_of(connection.relay) if connection.relay else ""
+        own_hosts = [*self._reachability.own_hosts(), *(endpoint.host for endpoint in own)]
+        if not may_dial(target.host, relay_host, own_hosts):
+            raise PeerUnreachableError("the offered address is local or private")
+
+    def _hole(self, connection: Connection, *, ipv6: bool) -> contextlib.AbstractAsyncContextManager[Hole]:
+        if ipv6:
+            return ipv6_hole()
+        # A node that has only just started has no reports yet, but it has reached the relay.
+        observers = [report.at for report in self._reachability.reports if self._transport.host_of(report.at.peer_id)]
+        if connection.relay is not None:
+            relay_host = self._transport.host_of(connection.relay)
+            observers += [at for at in self._transport.direct_addresses(connection.relay) if at.host == relay_host]
+        usable = [observer for observer in observers if not observer.endpoint.is_ipv6]
+        if not usable:
+            raise PeerUnreachableError("no peer can tell this node its IPv4 address")
+        return ipv4_hole(max(usable, key=lambda observer: is_public(observer.host)))

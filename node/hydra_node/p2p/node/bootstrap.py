@@ -1,0 +1,44 @@
+"""Find out why a node cannot join through a bootstrap peer. The log and `hydra-node doctor` report the result."""
+
+from collections.abc import Iterable
+
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.dht.records import CLOCK_SKEW
+from hydra_node.p2p.errors import PeerError, PeerUnreachableError
+from hydra_node.p2p.transport.probe import probe
+
+
+async def bootstrap_problems(entries: Iterable[PeerAddress]) -> list[str]:
+    """Return what is wrong with each bootstrap peer, or nothing if one of them is usable."""
+    problems = []
+    for entry in entries:
+        try:
+            await check_bootstrap_peer(entry)
+        except PeerError as error:
+            problems.append(str(error))
+        else:
+            return []
+    return problems
+
+
+async def check_bootstrap_peer(entry: PeerAddress) -> PeerAddress:
+    """Return the IP address at which a bootstrap peer answers.
+
+    Raises:
+        PeerError: The name is unknown, the port is closed or silent, another peer answers, or the clocks disagree.
+    """
+    failures = []
+    for address in await entry.resolve():
+        try:
+            offset = (await probe(address.endpoint, address.relay or address.peer_id)).clock_offset
+        except PeerError as error:
+            failures.append(error.what)
+            continue
+        if abs(offset) > CLOCK_SKEW:  # each would take the other's DHT records for expired or invalid
+            direction = "behind" if offset > 0 else "ahead of"
+            raise PeerError(
+                f"this machine's clock is {abs(offset) / 60:.0f} minutes {direction} that of {entry.endpoint}",
+                remedy="correct the date, time and time zone",
+            )
+        return address
+    raise PeerUnreachableError("; ".join(failures))

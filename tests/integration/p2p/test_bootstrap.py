@@ -1,0 +1,39 @@
+"""Bootstrap peers with names, and what a node says when it cannot use one."""
+
+import socket
+import time
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.bootstrap import bootstrap_problems
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.transport import probe
+from tests.support.p2p.peers import address_of, peer
+
+
+async def test_node_joins_through_a_name() -> None:
+    async with peer() as first:
+        text = f"/dns/localhost/tcp/{address_of(first).port}/p2p/{first.peer_id}"
+        named = PeerAddress.parse(text)
+        assert str(named) == text
+        async with PeerNode.start(Identity.generate(), bootstrap=[named]) as second:
+            assert (await second.request(first.peer_id, "echo/1", b"x")).body == b"x"
+
+
+async def test_each_unusable_peer_gets_its_own_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with peer() as first:
+        good = address_of(first)
+        with socket.create_server(("127.0.0.1", 0)) as gone:
+            closed = replace(good, port=gone.getsockname()[1])
+        renamed = replace(good, peer_id=Identity.generate().peer_id)
+        assert await bootstrap_problems([renamed, good]) == []
+
+        monkeypatch.setattr(probe, "time", SimpleNamespace(time=lambda: time.time() - 3600))
+        refused, impostor, clock = await bootstrap_problems([closed, renamed, good])
+    assert "connection refused" in refused
+    assert f"another peer answered: {first.peer_id}" in impostor
+    assert "clock is 60 minutes behind" in clock
