@@ -3,10 +3,10 @@
 import asyncio
 import contextlib
 import socket
-from functools import partial
 import ssl
 import sys
 import threading
+from functools import partial
 
 import pytest
 
