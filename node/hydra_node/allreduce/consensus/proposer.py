@@ -369,7 +369,9 @@ class Proposer:
         context = self.context
         log = self.slot.log
         after_last_step = log.commit_point(log.step)
-        if after_last_step is None or self._plan_requested or context.ranges_of(log.step) is not None:
+        if after_last_step is None or not isinstance(after_last_step.last.record, StepRecord):
+            return False  # this epoch has no result to download yet
+        if self._plan_requested or context.ranges_of(log.step) is not None:
             return False
         vector_seconds = context.result_bytes(log) / HOME_LINK_SPEED
         # The measured pace can only shorten a pause, because peers can inflate it by delaying their acknowledgements.

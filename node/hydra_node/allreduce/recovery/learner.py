@@ -20,8 +20,8 @@ class Learner:
     """Follows one donor at a time, preferably not the leader, and replaces it if it is unresponsive or faulty.
 
     One request is in flight at a time. The donor responds with a batch of entries and pushes later commits. The learner
-    asks the leader for admission once it can fetch the rest within `min_timeout`. If getting there takes longer than
-    that, it also asks the leader for a pause (`FlowControl`).
+    asks the leader for admission once it can fetch the rest within `min_timeout`. Until it is a member, it also asks
+    the leader to wait for it between steps (`FlowControl`).
     """
 
     def __init__(self, context: Context, transfer: StateTransfer) -> None:
@@ -36,7 +36,6 @@ class Learner:
         self._result_seconds = math.inf
         self._epoch = 0
         self._receiving: dict[str, int] = {}  # the bytes of the entries in transit, by sender
-        self._behind_since = math.inf
 
     def on_heartbeat(self, log: Log, status: Status, now: float) -> None:
         """Poll the donor, which renews the subscription, and switch donors after a timeout."""
@@ -60,7 +59,7 @@ class Learner:
         self._sent_ready = False
         self._request_entries(status, now)
         self.advance(log, status, now)
-        self._request_pause(log, status, now)
+        self._request_pause(log, status)
 
     def _transit_seconds(self, log: Log) -> float:
         """Return how long the entries that the donor has begun to send may take; 0 if there are none."""
@@ -72,19 +71,16 @@ class Learner:
         # The donor's uplink is shared with its transfers to the other members and learners.
         return seconds_alone * len(context.discovered.union(log.view.members))
 
-    def _request_pause(self, log: Log, status: Status, now: float) -> None:
-        """Ask the leader to wait, once this learner has been downloading results for a while.
+    def _request_pause(self, log: Log, status: Status) -> None:
+        """Ask the leader not to begin a step before this learner has the previous one.
 
-        Training goes on during the download of a snapshot, unless results pile up faster than it arrives.
+        A learner that has caught up asks too. It is admitted when the current step ends, and would be late for its
+        first step if it still had to download that result. Training does go on during the download of a snapshot,
+        unless results pile up faster than it arrives.
         """
-        lacks_entries = self._head is not None and self._head > log.height
-        is_replaying = self._transfer.is_idle and (lacks_entries or self._donor in self._receiving)
+        has_donor = self._head is not None or self._donor in self._receiving
         outgrown = self._transfer.outgrown_snapshot(self._head or 0)
-        if not is_replaying and outgrown is None:
-            self._behind_since = math.inf
-            return
-        self._behind_since = min(self._behind_since, now)
-        if now >= self._behind_since + self._context.options.min_timeout:
+        if outgrown is not None or (has_donor and self._transfer.is_idle):
             self._context.send(sorted(self._leaders(outgrown or log)), msgspec.structs.replace(status, pause=True))
 
     def advance(self, log: Log, status: Status, now: float) -> None:

@@ -110,6 +110,9 @@ class Donor:
         record = entry.record
         # A follower drops an entry that does not extend its log, so sending it to the others would waste the uplink.
         caught_up = [peer for peer, follower in self.followers.items() if follower.next_height == record.height]
+        if not isinstance(record, ViewRecord):
+            # One that has just taken part in its first step has the result already.
+            caught_up = [peer for peer in caught_up if peer not in record.contributors]
         if caught_up:
             self._context.send(caught_up, msg.Committed(height=log.height, payload=msg.pack_entries([entry])))
         # A diverged member does not contribute until it has installed its snapshot.
