@@ -50,6 +50,11 @@ if TYPE_CHECKING:
     from hydra_node.client.storage import Storage as Storage
     from hydra_node.client.submissions import Submission as Submission
     from hydra_node.client.submissions import SubmissionStatus as SubmissionStatus
+    from hydra_node.client.volunteer.activity import Activity as Activity
+    from hydra_node.client.volunteer.earnings import Earning as Earning
+    from hydra_node.client.volunteer.handle import Volunteer as Volunteer
+    from hydra_node.client.volunteer.handle import VolunteerStatus as VolunteerStatus
+    from hydra_node.client.volunteer.limits import Limits as Limits
     from hydra_node.compute.exact.seeding import seeded as seeded
     from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
     from hydra_node.compute.spec import AdamWSpec as AdamWSpec
@@ -66,6 +71,7 @@ if TYPE_CHECKING:
     from hydra_node.web.gateway.service import run_gateway as run_gateway
 
 _MODULES = {
+    "Activity": "client.volunteer.activity",
     "AdamWSpec": "compute.spec",
     "Balance": "client.account",
     "Campaign": "client.campaigns",
@@ -74,6 +80,7 @@ _MODULES = {
     "Client": "client.client",
     "Config": "client.config",
     "Dataset": "client.datasets",
+    "Earning": "client.volunteer.earnings",
     "ExactTrainer": "compute.exact_trainer",
     "Finding": "client.diagnosis",
     "GatewayOptions": "web.gateway.service",
@@ -81,6 +88,7 @@ _MODULES = {
     "Job": "client.jobs",
     "JobRequest": "client.requests",
     "JobStatus": "client.jobs",
+    "Limits": "client.volunteer.limits",
     "NodeStatus": "client.background",
     "Operation": "client.operation",
     "PaymentOptions": "client.quote",
@@ -94,6 +102,8 @@ _MODULES = {
     "SwarmJob": "swarm.job",
     "TrainingOptions": "roles.sponsor.options",
     "Transaction": "client.account",
+    "Volunteer": "client.volunteer.handle",
+    "VolunteerStatus": "client.volunteer.handle",
     "classify": "roles.sponsor.networks",
     "run_dashboard": "web.dashboard.service",
     "run_gateway": "web.gateway.service",

@@ -548,6 +548,21 @@ class NodeStarted(Event, frozen=True):
     pid: int
 
 
+class AwaitingFunds(Event, frozen=True):
+    """A volunteer cannot start until `address` receives `missing_wei` in tokens and, if it `needs_gas`, some ether."""
+
+    address: str
+    missing_wei: int
+    needs_gas: bool
+
+
+class VolunteerStarted(Event, frozen=True):
+    """The process `pid` takes job after job in the background, with up to `stake_wei` at stake."""
+
+    pid: int
+    stake_wei: int
+
+
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
     """The dashboard is served at `url`, which contains an access token unless there is a password."""
 

@@ -64,6 +64,12 @@ _COMMANDS = {
     "tx cancel": "tx.cancel",
     "tx list": "tx.list_",
     "unstake": "tokens.unstake",
+    "volunteer limits": "volunteer.limits",
+    "volunteer pause": "volunteer.pause",
+    "volunteer resume": "volunteer.resume",
+    "volunteer start": "volunteer.start",
+    "volunteer status": "volunteer.status",
+    "volunteer stop": "volunteer.stop",
     "wallet import": "wallet.import_",
     "wallet list": "wallet.list_",
     "wallet new": "wallet.new",
@@ -78,12 +84,13 @@ _GROUPS = {
     "job": "Create and manage training jobs.",
     "node": "Manage the node that serves a wallet's jobs.",
     "tx": "List transactions and cancel a pending one.",
+    "volunteer": "Earn with this computer's spare time.",
     "wallet": "Manage wallets.",
 }
 _SECTIONS = {
     "Get started": ("devnet", "join", "doctor"),
     "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
-    "Earn with data or compute": ("data", "stake-and-train", "gateway"),
+    "Earn with data or compute": ("volunteer", "data", "stake-and-train", "gateway"),
     "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "unstake"),
 }
 

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from hydra_node.client.requests import CampaignRequest, JobRequest
     from hydra_node.client.storage import Storage
     from hydra_node.client.submissions import Submission, SubmissionStatus
+    from hydra_node.client.volunteer.handle import Volunteer
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
@@ -307,6 +308,13 @@ class Client:
         if workload is not None:
             options = replace(options, workload=workload)
         return training.start(self.session, options, limits, stake, min_pay)
+
+    @property
+    def volunteer(self) -> Volunteer:
+        """This computer as a trainer in the background, which gives way to its owner."""
+        from hydra_node.client.volunteer.handle import Volunteer
+
+        return Volunteer(self.session)
 
     # Data
 

@@ -72,6 +72,14 @@ def invite(session: Session, public_rpc: str) -> str:
 
 
 def join(session: Session, link: str, rpc: str, *, replace: bool) -> NetworkJoined:
+    client = adopt(session, link, rpc, replace=replace)
+    joined = _draw_funds(client, session.wallet_name, session.address)
+    session.report(joined)
+    return joined
+
+
+def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClient:
+    """Verify a link's network, save its settings, create the wallet if there is none, and return a connection."""
     offered = JoinLink.parse(link)
     wallet = session.wallet_name
     deployment = offered.deployment
@@ -96,24 +104,28 @@ def join(session: Session, link: str, rpc: str, *, replace: bool) -> NetworkJoin
     session.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))
     using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
     session.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
-    address = address or store.new(wallet, session.password(is_new=True)).address
+    if address is None:
+        store.new(wallet, session.password(is_new=True))
     deployment.save(file)
     settings.update(wanted, session.config.home)
     session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
-    joined = _draw_funds(ChainClient(chain, deployment), wallet, address)
-    session.report(joined)
-    return joined
+    return ChainClient(chain, deployment)
+
+
+def ask_faucet(client: ChainClient, address: str) -> str:
+    """Request test funds if the chain is a devnet. Return the reason for a refusal, or an empty string."""
+    if client.deployment.chain_id in LOCAL_CHAINS:
+        try:
+            client.rpc.request(faucet.METHOD, address)
+        except RpcError as error:
+            return " ".join(error.message.split())[:300]
+    return ""
 
 
 def _draw_funds(client: ChainClient, wallet: str, address: str) -> NetworkJoined:
     """Draw from a devnet's faucet, and return the newcomer's balances. Raises HydraError."""
     chain_id = client.deployment.chain_id
-    refusal = ""
-    if chain_id in LOCAL_CHAINS:
-        try:
-            client.rpc.request(faucet.METHOD, address)
-        except RpcError as error:
-            refusal = " ".join(error.message.split())[:300]
+    refusal = ask_faucet(client, address)
     tokens = client.token.balance_of(address)
     gas = client.rpc.balance_of(address)
     if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
@@ -144,9 +156,9 @@ def _check_settings(session: Session, wanted: Mapping[str, str | None], *, repla
     if differing:
         raise HydraError(
             f"{settings.config_file(home)} has other settings for {', '.join(differing)}",
-            remedy="pass --replace to overwrite them, or use another HYDRA_HOME",
+            remedy="use another HYDRA_HOME, or overwrite them: hydra-node join LINK --replace",
         )
     if "rpc" not in saved and network_file.read(session.devnet_folder):
         raise HydraError(
-            "commands here use the local devnet", remedy="pass --replace to use the link's network instead"
+            "commands here use the local devnet", remedy="to use the link's network: hydra-node join LINK --replace"
         )

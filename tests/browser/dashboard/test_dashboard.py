@@ -28,7 +28,7 @@ from tests.support.validator.validators import HYDRA, World, quiet, running_worl
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
-PAGES = ("overview",)
+PAGES = {"overview": "Overview", "machine": "This machine"}
 
 
 @dataclass
@@ -100,8 +100,8 @@ def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -
     page.evaluate(axe)
     for width in (360, 1200):
         page.set_viewport_size({"width": width, "height": 800})
-        for name in PAGES:
-            page.get_by_role("link", name=name.capitalize(), exact=True).click()
+        for name, title in PAGES.items():
+            page.get_by_role("link", name=title, exact=True).click()
             page.locator(f"#{name}").wait_for()
             page.screenshot(path=SCREENSHOTS / f"{name}-{width}-{scheme}.png", full_page=True)
             assert (name, width, accessibility_issues(page)) == (name, width, [])
@@ -122,7 +122,7 @@ def test_keyboard_navigation(scene: Scene) -> None:
     page.locator("#campaigns a").first.wait_for()
     page.keyboard.press("Tab")
     expect(page.get_by_role("link", name="Skip to content")).to_be_focused()
-    for _ in range(3):
+    for _ in range(4):
         page.keyboard.press("Tab")
     page.keyboard.press("Enter")
     expect(page.get_by_role("heading", name="Submissions", exact=True)).to_be_visible()

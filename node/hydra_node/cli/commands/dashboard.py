@@ -1,7 +1,5 @@
 """`hydra-node dashboard`: serve the web dashboard."""
 
-import os
-import sys
 import webbrowser
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -16,6 +14,7 @@ from hydra_node.client.config import current
 from hydra_node.client.session import NoNetworkError
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
+from hydra_node.system.autostart import has_desktop
 from hydra_node.web.dashboard.service import WEB, run_dashboard
 
 
@@ -38,7 +37,7 @@ def dashboard(
 ) -> None:
     """Serve the web dashboard.
 
-    Shows every job and campaign on the chain, and lets you download models.
+    Shows every job and campaign on the chain and what this machine earns, and lets you download models.
     Do not share the printed URL: it contains an access token.
 
     Example: hydra-node dashboard
@@ -55,10 +54,6 @@ def dashboard(
     web = web or current().get("web") or WEB
     with run_dashboard(client, web=web, password_file=web_password_file, keystores=keystores) as serving:
         for event in serving.watch():
-            if isinstance(event, DashboardStarted) and browser and not output.as_json and _has_desktop():
+            if isinstance(event, DashboardStarted) and browser and not output.as_json and has_desktop():
+                # Without a desktop, a text browser would take over this terminal.
                 webbrowser.open(event.url)
-
-
-def _has_desktop() -> bool:
-    """Return whether a desktop is available. Without one, a text browser would take over this terminal."""
-    return sys.platform in {"darwin", "win32"} or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))

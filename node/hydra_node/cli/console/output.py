@@ -131,6 +131,12 @@ class InteractiveOutput(Output):
             raise typer.Abort
         return True
 
+    def offer(self, question: str) -> bool:
+        """Return whether the user wants something optional. Only a person at a terminal can accept, not `yes`."""
+        stop_spinner()
+        can_ask = not (self.yes or self.as_json) and sys.stdin.isatty()
+        return can_ask and typer.confirm(question)
+
 
 def _write_line(line: str) -> None:
     sys.stdout.write(line + "\n")

@@ -8,6 +8,8 @@ They meet in the directory `volunteer` of the client's home, so each works wheth
 
 from pathlib import Path
 
+LOG_FILE = "volunteer.log"
+
 
 def folder_of(home: Path) -> Path:
     """Return the directory of the pause, the trainers' reports, and the volunteer's enrollment and log."""

@@ -18,6 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
 from hydra_node.system.filesystem import private_directory, write_private
 
+NOT_RUNNING = "the trainer is not running"
 KEPT_MESSAGES = 8
 MAX_MESSAGE_LENGTH = 500  # it may quote a stranger
 
@@ -50,7 +51,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         state: "stopped", "waiting", "preparing", "training" or "paused".
         detail: What exactly it is doing, or why it is not training.
-        limits: Those that it applies.
+        limits: Those that it applies, with its `disk_limit` in GB.
         jobs: Its unfinished jobs, by number.
         messages: Its latest messages with their Unix times, oldest first.
         pid: Its process, which is registered in `folder` while it runs.
@@ -62,6 +63,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     state: State = State.PREPARING
     detail: str = "starting"
     limits: Limits | None = None
+    disk_limit: float = 0.0
     jobs: dict[int, JobProgress] = {}
     messages: tuple[tuple[int, str], ...] = ()
 

@@ -8,19 +8,23 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from typing import NoReturn
 
+from cachetools import TTLCache
 from msgspec.structs import replace
 
 from hydra_node.client.config import InvalidConfigError
 from hydra_node.client.volunteer import pause
-from hydra_node.client.volunteer.activity import Activity, State, publish
+from hydra_node.client.volunteer.activity import NOT_RUNNING, Activity, State, publish
 from hydra_node.client.volunteer.limits import Limits, LimitSource
 from hydra_node.client.volunteer.owner_load import Demand, LoadMeter
 from hydra_node.events import Event
+from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.jobs.disk import trainer_quota
 from hydra_node.roles.trainer.options import Availability
 from hydra_node.system import power
 
 CHECK_SECONDS = 2.0
+DISK_SECONDS = 600.0  # for which the reported disk limit may be old, since the default takes a walk over the files
 
 _log = logging.getLogger(__name__)
 
@@ -39,10 +43,13 @@ class Governor(Availability):
 
     Args:
         source: Of the limits, which are read again at every check.
+        store: That of the trainer's node, which has the disk limit.
         activity: The trainer's first report.
     """
 
-    def __init__(self, source: LimitSource, activity: Activity) -> None:
+    def __init__(self, source: LimitSource, store: BlockStore, activity: Activity) -> None:
+        self._store = store
+        self._disk_limits = TTLCache[int | None, float](1, DISK_SECONDS)
         self._source = source
         self._limits = source.defaults
         self._pause_reason = ""
@@ -76,7 +83,7 @@ class Governor(Availability):
                 apply(await asyncio.to_thread(self._check))
 
         self._limits = self._source.read()
-        ending = "the trainer is not running"
+        ending = NOT_RUNNING
         try:
             apply(await asyncio.to_thread(self._check))
             async with in_background(keep_checking()):
@@ -99,13 +106,20 @@ class Governor(Availability):
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
         self._pause_reason = str(asked or restricted or self._owner_demand())
 
-        report = replace(self._activity, limits=self._limits)
+        report = replace(self._activity, limits=self._limits, disk_limit=self._disk_limit())
         if self._pause_reason and report.state is State.TRAINING:
             report = replace(report, detail=f"finishing a step before it pauses, because {self._pause_reason}")
         elif self._pause_reason:
             report = replace(report, state=State.PAUSED, detail=self._pause_reason)
         self._publish(report)
         return self._limits
+
+    def _disk_limit(self) -> float:
+        quota = self._store.quota
+        gigabytes = self._disk_limits.get(quota)
+        if gigabytes is None:
+            gigabytes = self._disk_limits[quota] = trainer_quota(self._store) / 1e9
+        return gigabytes
 
     def _owner_demand(self) -> str:
         if self._limits.busy_limit == 1:

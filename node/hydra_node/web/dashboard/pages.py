@@ -1,9 +1,12 @@
-"""The JSON of the overview and of a job's page. Amounts end in `_wei`, and are strings: JavaScript would round them."""
+"""The JSON of the dashboard's pages. Amounts end in `_wei`, and are strings: JavaScript would round them."""
 
 from typing import Any
 
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.submissions import submission_status
+from hydra_node.client.volunteer.activity import Activity
+from hydra_node.client.volunteer.earnings import Earning, earnings_of
+from hydra_node.client.volunteer.handle import VolunteerStatus
 from hydra_node.errors import printable
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
@@ -36,6 +39,37 @@ def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
     if number in view.projection.campaigns:
         return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
     return None
+
+
+def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
+    """Return what this machine's trainers are doing, and what its wallets have earned by training."""
+    earnings = earnings_of(view.history, view.wallets, status.trainers)
+    # The history may have grown since the view was made.
+    shown = [each for each in earnings[:MAX_JOBS] if each.job in view.projection.jobs]
+    return {
+        "paused": status.paused,
+        "starts_at_login": status.starts_at_login,
+        "trainers": [_trainer(each) for each in status.trainers],
+        "paid_wei": str(sum(each.paid_wei for each in earnings)),
+        "pending_wei": str(sum(each.pending_wei for each in earnings)),
+        "job_count": len(earnings),
+        "jobs": [_status(view, each.job) | _earning(each) for each in shown],
+    }
+
+
+def _trainer(activity: Activity) -> dict[str, Any]:
+    return {
+        "wallet": activity.wallet,
+        "state": activity.state,
+        "detail": activity.detail,
+        "limits": activity.limits and activity.limits.describe(),
+        "disk_limit": activity.disk_limit,
+        "messages": activity.messages,
+    }
+
+
+def _earning(earning: Earning) -> dict[str, Any]:
+    return {"wallet": earning.wallet, "paid_wei": str(earning.paid_wei), "pending_wei": str(earning.pending_wei)}
 
 
 def _status(view: ChainView, number: int) -> dict[str, Any]:

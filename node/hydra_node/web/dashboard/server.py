@@ -15,6 +15,7 @@ import msgspec
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
 
+from hydra_node.client.volunteer.handle import Volunteer
 from hydra_node.web.dashboard import pages
 from hydra_node.web.dashboard.exports import Exporter
 from hydra_node.web.dashboard.view import Watcher
@@ -34,9 +35,10 @@ _HEADERS = {
 
 
 class Dashboard(WebServer):
-    """The dashboard's web application. Its page asks for the overview or for one job every second."""
+    """The dashboard's web application. Its page asks for the overview, one job or this machine every second."""
 
-    def __init__(self, watcher: Watcher, exporter: Exporter, secret: str) -> None:
+    def __init__(self, watcher: Watcher, exporter: Exporter, volunteer: Volunteer, secret: str) -> None:
+        self._volunteer = volunteer
         self._watcher = watcher
         self._exporter = exporter
         self._secret = secret.encode()
@@ -51,23 +53,37 @@ class Dashboard(WebServer):
             web.get(job, self._page),
             web.post(f"{job}/model", self._export),
             web.get(f"{job}/model.zip", self._download),
+            web.get("/machine", self._page),
+            web.post("/machine/{action:pause|snooze|resume}", self._control),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_session)
 
     async def _page(self, request: web.Request) -> web.StreamResponse:
         async with self._rendering:
-            data = await asyncio.to_thread(self._render, request.match_info.get("job", ""))
+            data = await asyncio.to_thread(self._render, request.path, request.match_info.get("job", ""))
         return web.Response(body=msgspec.json.encode(data), content_type="application/json")
 
-    def _render(self, job: str) -> dict[str, Any]:
+    def _render(self, path: str, job: str) -> dict[str, Any]:
         view = self._watcher.poll(overview=not job)
         chain = {"id": view.chain_id, "now": view.now, "currency": view.currency}
+        if path == "/machine":
+            return {"chain": chain, "page": pages.machine(view, self._volunteer.status())}
         if not job:
             return {"chain": chain, "page": pages.overview(view)}
         page = pages.job_page(view, int(job))
         if page is not None:
             page["export"] = self._exporter.status(int(job))
         return {"chain": chain, "page": page}
+
+    async def _control(self, request: web.Request) -> web.StreamResponse:
+        match request.match_info["action"]:
+            case "pause":
+                await asyncio.to_thread(self._volunteer.pause)
+            case "snooze":
+                await asyncio.to_thread(self._volunteer.pause, hours=1)
+            case "resume":
+                await asyncio.to_thread(self._volunteer.resume)
+        return web.json_response({})
 
     async def _export(self, request: web.Request) -> web.StreamResponse:
         self._exporter.start(int(request.match_info["job"]))

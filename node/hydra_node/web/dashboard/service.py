@@ -49,7 +49,7 @@ def run_dashboard(
             stack.callback(watcher.close)
             exporter = Exporter(chain, host.ipfs, host.directory / "export", home)
             stack.push_async_callback(exporter.aclose)
-            server = Dashboard(watcher, exporter, secret)
+            server = Dashboard(watcher, exporter, client.volunteer, secret)
             async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")

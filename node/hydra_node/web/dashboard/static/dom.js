@@ -72,3 +72,9 @@ export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2"
 /** Create a key figure for a list of the class "numbers". */
 export const tile = (name, value, note) =>
   h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));
+
+/** POST to the server, as a button does. Errors carry its user-facing message. */
+export async function post(path) {
+  const response = await fetch(path, { method: "POST" });
+  if (!response.ok) throw new Error(await response.text());
+}

@@ -1,6 +1,6 @@
 // The page of one training job or campaign.
 
-import { at, facts, h, nothing, panel, show, table, tile } from "./dom.js";
+import { at, facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { account, amount, count, named, percent, phase, short, size } from "./format.js";
 import { curves, shares, tiles } from "./training.js";
 
@@ -74,12 +74,6 @@ function campaignTiles(page) {
     tile("Submissions", count(page.count)),
     tile("Awarded", amount(page.awarded_wei), ["of ", amount(page.reward_wei)]),
   ];
-}
-
-/** POST to the server. Errors carry its user-facing message. */
-async function post(path) {
-  const response = await fetch(path, { method: "POST" });
-  if (!response.ok) throw new Error(await response.text());
 }
 
 function model({ number, model: cid, export: status }) {

@@ -1,8 +1,9 @@
-// Single-page app: the URL fragment selects the overview or a job, whose data is fetched every second.
+// Single-page app: the URL fragment selects the overview, a job or this machine, whose data is fetched every second.
 
 import { at } from "./dom.js";
 import { setCurrency, tick } from "./format.js";
 import { clear, job } from "./job.js";
+import { machine } from "./machine.js";
 import { overview } from "./overview.js";
 
 const POLL_MS = 1000;
@@ -42,18 +43,25 @@ async function follow(path, draw, signal) {
   }
 }
 
-function navigate() {
+/** Return the page that the URL selects: its section, its title, the path of its data, and how to draw that. */
+function selectedPage() {
   const number = /^#job\/(\d+)/.exec(location.hash)?.[1];
-  at("overview").hidden = Boolean(number);
-  at("job").hidden = !number;
-  document.querySelector("nav a").ariaCurrent = number ? null : "page";
-  document.title = `${number ? `Job ${number}` : "Overview"} · Hydra`;
+  if (number) return { id: "job", title: `Job ${number}`, path: `/jobs/${number}`, draw: job };
+  if (location.hash === "#machine") return { id: "machine", title: "This machine", path: "/machine", draw: machine };
+  return { id: "overview", title: "Overview", path: "/jobs", draw: overview };
+}
+
+function navigate() {
+  const { id, title, path, draw } = selectedPage();
+  for (const section of document.querySelectorAll(".page")) section.toggleAttribute("hidden", section.id !== id);
+  for (const link of document.querySelectorAll("nav a"))
+    link.ariaCurrent = link.getAttribute("href") === `#${id}` ? "page" : null;
+  document.title = `${title} · Hydra`;
   clear();
   scrollTo(0, 0);
   following.abort();
   following = new AbortController();
-  if (number) follow(`/jobs/${number}`, job, following.signal);
-  else follow("/jobs", overview, following.signal);
+  follow(path, draw, following.signal);
 }
 
 addEventListener("hashchange", () => {

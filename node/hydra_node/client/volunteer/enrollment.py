@@ -1,0 +1,77 @@
+"""What a volunteer has agreed to, saved for the process that starts at login and can ask nobody."""
+
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, Self
+
+import msgspec
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.client import config as settings
+from hydra_node.client.config import Config
+from hydra_node.client.session import Session
+from hydra_node.client.volunteer import folder_of
+from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import private_directory, write_private
+
+_FILE = "enrollment.json"
+
+
+class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
+    """The consent to keep up to `stake_wei` of one account at stake, on one network.
+
+    Attributes:
+        min_pay_wei: As `min_pay` in `TrainerOptions`.
+        variables: The settings that were not from the configuration file, as environment variables.
+    """
+
+    wallet: str
+    address: str
+    network: str
+    stake_wei: int
+    min_pay_wei: int | None
+    variables: dict[str, str]
+
+    @classmethod
+    def load(cls, home: Path) -> Self | None:
+        """Return the enrollment of a home, if it has one. Raises HydraError if the file is damaged."""
+        path = folder_of(home) / _FILE
+        try:
+            return msgspec.json.decode(path.read_bytes(), type=cls)
+        except FileNotFoundError:
+            return None
+        except msgspec.DecodeError:
+            raise HydraError(f"cannot read {path}", remedy="delete it, and run: hydra-node volunteer start") from None
+
+    def save(self, home: Path) -> None:
+        write_private(private_directory(folder_of(home)) / _FILE, msgspec.json.encode(self))
+
+    def covers(self, client: ChainClient, address: str) -> bool:
+        """Return whether the consent was given for this network and this account."""
+        return self.network == network_of(client) and self.address == address
+
+
+def network_of(client: ChainClient) -> str:
+    """Return a name that no other deployment has."""
+    return f"{client.deployment.chain_id}:{client.escrow.address}"
+
+
+def holdings(client: ChainClient, address: str) -> int:
+    """Return the wei that an account could have at stake as a trainer, including what it already has."""
+    return client.token.balance_of(address) + client.stakes.stake_of(Role.TRAINER, address)
+
+
+def lasting_password_file(config: Config) -> Path | None:
+    """Return the password file, unless it is a pipe, which a later process could not read."""
+    file = config.password_file
+    return file if file and file.is_file() else None
+
+
+def unsaved_settings(session: Session) -> dict[str, str]:
+    """Return the variables for those of a session's settings that differ from the file. The rest should follow it."""
+    config = replace(session.config, password_file=lasting_password_file(session.config))
+    names = {each.name for each in fields(Config)}
+    saved: dict[str, Any] = {name: text for name, text in settings.saved(config.home).items() if text and name in names}
+    from_file = Config(home=config.home, **saved).environment()
+    return {name: value for name, value in config.environment().items() if value != from_file[name]}

@@ -1,0 +1,165 @@
+"""From a join link to a trainer in the background. Each stage skips what an earlier run has done."""
+
+import contextlib
+import os
+import time
+from pathlib import Path
+
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
+from hydra_node.client import background, networks
+from hydra_node.client.account import Amount, positive_amount
+from hydra_node.client.node import Node
+from hydra_node.client.registry import Rank, processes
+from hydra_node.client.session import Session
+from hydra_node.client.volunteer import LOG_FILE, activity, folder_of, pause, saved_password
+from hydra_node.client.volunteer.enrollment import Enrollment, holdings, network_of, unsaved_settings
+from hydra_node.client.volunteer.limits import LimitSource
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import AwaitingFunds, Busy, VolunteerStarted
+from hydra_node.protocol.campaigns.terms import usual_stake
+from hydra_node.system import supervisor
+from hydra_node.system.processes import python_command
+
+USUAL_STAKES = 10
+"""The most that is staked by default. A job may ask for several usual stakes, and holds them while the next begins."""
+FUNDS_POLL_SECONDS = 3.0
+START_SECONDS = 300.0  # at low priority, on a computer that may be busy
+
+
+def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount) -> int:
+    """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
+    home = session.config.home
+    LimitSource(home).read()  # an invalid limit is reported here, and not in a log
+    if link:
+        networks.adopt(session, link, rpc, replace=False)
+    elif rpc:
+        raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
+    currency = session.reader.currency
+    if all(each.name != session.wallet_name for each in session.wallets.list()):
+        session.wallets.new(session.wallet_name, session.password(is_new=True))
+    wallet = session.wallets.require(session.wallet_name)
+    session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")
+
+    enrollment = _enroll(session, stake, min_pay)
+    pid = next((each.pid for each in processes(folder_of(home)).values()), None)
+    if pid is None or enrollment != Enrollment.load(home):
+        _require_no_other_trainer(session, pid)
+        session.confirm(
+            f"Stake up to {currency.format(enrollment.stake_wei, 'exact')} from {wallet.address}?"
+            " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
+        )
+        password = verified_password(session)
+        session.report(Busy("starting the trainer"))
+        background.stop(folder_of(home), background.STOP_SECONDS)
+        enrollment.save(home)
+        pid = _launch(session, password)
+
+    text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
+    if paused := pause.current(home):
+        text = f"the trainer runs, but {paused}; to continue: hydra-node volunteer resume"
+    session.report(VolunteerStarted(text, pid, enrollment.stake_wei))
+    return pid
+
+
+def service_command(home: Path) -> list[str]:
+    """Return the command line of the volunteer's process."""
+    return python_command("-m", "hydra_node.client.volunteer", str(home))
+
+
+def verified_password(session: Session) -> Password:
+    """Return the password that unlocks the wallet, without asking if the keyring has it. Raises HydraError."""
+    if session.given_password is None and session.config.password_file is None:
+        with contextlib.suppress(HydraError):  # there is none, or it is out of date
+            saved = saved_password.load(session.address)
+            session.wallets.load(session.wallet_name, saved)
+            return saved
+    session.unlock()
+    return session.password()
+
+
+def _enroll(session: Session, stake: Amount, min_pay: Amount) -> Enrollment:
+    """Wait for funds, and return the terms to agree to. Amounts that are left out stay as they were."""
+    client = session.reader
+    most = USUAL_STAKES * usual_stake(client)
+    least_pay = None
+    earlier = Enrollment.load(session.config.home)
+    if earlier and earlier.covers(client, session.address):
+        most, least_pay = earlier.stake_wei, earlier.min_pay_wei
+    least = min(most, usual_stake(client))
+    if stake != "":
+        least = most = positive_amount(stake, client.currency)
+    if min_pay != "":
+        least_pay = positive_amount(min_pay, client.currency)
+    if most < client.training.min_trainer_stake():
+        usual = client.currency.format(usual_stake(client), "up")
+        raise InvalidOptionError("no job accepts so small a stake", expected=f"about {usual}", remedy="raise --stake")
+
+    _wait_for_funds(session, least)
+    return Enrollment(
+        wallet=session.wallet_name,
+        address=session.address,
+        network=network_of(client),
+        stake_wei=min(most, holdings(client, session.address)),
+        min_pay_wei=least_pay,
+        variables=unsaved_settings(session),
+    )
+
+
+def _wait_for_funds(session: Session, stake: int) -> None:
+    """Return once the wallet has `stake` wei and some gas. Whenever what it lacks changes, say how to get that."""
+    if _shortage(session, stake):
+        networks.ask_faucet(session.reader, session.address)
+    reported = None
+    while shortage := _shortage(session, stake):
+        if shortage != reported:
+            session.report(shortage)
+            session.report(Busy("waiting for the funds; you can also press Ctrl-C, and rerun this command later"))
+            reported = shortage
+        time.sleep(FUNDS_POLL_SECONDS)
+
+
+def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
+    client, address = session.reader, session.address
+    missing = max(0, stake - holdings(client, address))
+    needs_gas = not client.rpc.balance_of(address)
+    lacking = []
+    if missing:
+        lacking.append(f"{client.currency.format(missing, 'up')} to stake")
+    if needs_gas:
+        lacking.append("some ether for gas")
+    if not lacking:
+        return None
+    remedy = funding_remedy(client.deployment.chain_id, address, " and ".join(lacking))
+    return AwaitingFunds(f"the wallet needs funds: {remedy}", address, missing, needs_gas)
+
+
+def _require_no_other_trainer(session: Session, volunteer: int | None) -> None:
+    for each in processes(Node(session).folder).values():
+        if each.rank is Rank.EXCLUSIVE and each.pid != volunteer:
+            remedy = f"choose another --wallet, or run: hydra-node node stop --wallet {session.wallet_name}"
+            raise HydraError(f"process {each.pid} already works with this wallet", remedy=remedy)
+
+
+def _launch(session: Session, password: Password) -> int:
+    """Start the volunteer's process, and return its ID once it has reported. Raises ProcessFailedError."""
+    home = session.config.home
+    # It takes its settings from the enrollment, as it will at login.
+    withheld = {PASSWORD_VARIABLE, *session.config.environment()}
+    environment = {name: value for name, value in os.environ.items() if name not in withheld}
+    child = supervisor.start(
+        "the volunteer's trainer",
+        [*service_command(home), "--password-on-stdin"],
+        folder_of(home) / "start.log",
+        environment=environment,
+        secret=password.encode() + b"\r\n",  # the reader strips exactly this ending
+    )
+
+    def first_report() -> activity.Activity | None:
+        return next((each for each in activity.read_all(home) if each.pid == child.identity.pid), None)
+
+    report = child.wait_until_ready(first_report, START_SECONDS)
+    if report.limits is None:  # it has failed before it began to apply them
+        child.stop()
+        raise HydraError(f"the trainer did not start: {report.detail}", remedy=f"see {folder_of(home) / LOG_FILE}")
+    return report.pid

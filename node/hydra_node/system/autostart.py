@@ -1,0 +1,115 @@
+"""Run a command whenever the user logs in. This needs no administrator, and the system's settings list the entry."""
+
+import contextlib
+import os
+import plistlib
+import re
+import subprocess
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+import platformdirs
+
+from hydra_node.errors import HydraError
+from hydra_node.system.filesystem import write_private
+
+
+class LoginEntry(Protocol):
+    """The place where a system keeps one such command. `str` tells the user where that is."""
+
+    def exists(self) -> bool: ...
+
+    def install(self, command: Sequence[str]) -> None:
+        """Create or replace the entry."""
+
+    def remove(self) -> None:
+        """Delete the entry, if it exists."""
+
+
+def login_entry(name: str) -> LoginEntry:
+    """Return this system's entry of that name, which need not exist."""
+    if sys.platform == "win32":
+        return _RunValue(name)
+    if sys.platform == "darwin":
+        return _File(Path.home() / "Library" / "LaunchAgents" / f"{name}.plist", launch_agent)
+    return _File(platformdirs.user_config_path() / "autostart" / f"{name}.desktop", desktop_entry)
+
+
+def has_desktop() -> bool:
+    """Return whether this process runs in a graphical session."""
+    return sys.platform in {"darwin", "win32"} or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
+
+
+def launch_agent(name: str, command: Sequence[str]) -> bytes:
+    """Return a property list for macOS; see launchd.plist(5)."""
+    return plistlib.dumps({"Label": name, "ProgramArguments": list(command), "RunAtLoad": True})
+
+
+def desktop_entry(name: str, command: Sequence[str]) -> bytes:
+    """Return a file for Linux desktops; see "The Exec key" in freedesktop.org's Desktop Entry Specification."""
+    words = [re.sub(r'["`$\\]', r"\\\g<0>", word) for word in command]
+    line = " ".join(f'"{word}"' for word in words)
+    # The quoted line is escaped once more, as a value of the file.
+    value = line.replace("\\", "\\\\").replace("\n", "\\n").replace("%", "%%")
+    return f"[Desktop Entry]\nType=Application\nName={name}\nExec={value}\nTerminal=false\n".encode()
+
+
+@dataclass(frozen=True)
+class _File:
+    path: Path
+    render: Callable[[str, Sequence[str]], bytes]
+
+    def exists(self) -> bool:
+        return self.path.exists()
+
+    def install(self, command: Sequence[str]) -> None:
+        self.path.parent.mkdir(parents=True, exist_ok=True)
+        write_private(self.path, self.render(self.path.stem, command))
+
+    def remove(self) -> None:
+        self.path.unlink(missing_ok=True)
+
+    def __str__(self) -> str:
+        return str(self.path)
+
+
+if sys.platform == "win32":
+    import winreg
+
+    _RUN_KEY = r"Software\Microsoft\Windows\CurrentVersion\Run"
+    _MAX_COMMAND_LENGTH = 260  # Windows ignores a longer one
+
+    @dataclass(frozen=True)
+    class _RunValue:
+        name: str
+
+        def exists(self) -> bool:
+            with contextlib.suppress(FileNotFoundError), winreg.OpenKey(winreg.HKEY_CURRENT_USER, _RUN_KEY) as key:
+                winreg.QueryValueEx(key, self.name)
+                return True
+            return False
+
+        def install(self, command: Sequence[str]) -> None:
+            program = Path(command[0])
+            windowless = program.with_name("pythonw.exe")
+            if program.name.lower() == "python.exe" and windowless.exists():
+                program = windowless  # or a console would open at every login, and closing it would kill the command
+            line = subprocess.list2cmdline([program, *command[1:]])
+            if len(line) > _MAX_COMMAND_LENGTH:
+                raise HydraError(
+                    f"Windows cannot run this at login: {line}",
+                    expected=f"at most {_MAX_COMMAND_LENGTH} characters",
+                    remedy="install Hydra in a folder with a shorter path",
+                )
+            with winreg.CreateKey(winreg.HKEY_CURRENT_USER, _RUN_KEY) as key:
+                winreg.SetValueEx(key, self.name, 0, winreg.REG_SZ, line)
+
+        def remove(self) -> None:
+            with contextlib.suppress(FileNotFoundError), winreg.CreateKey(winreg.HKEY_CURRENT_USER, _RUN_KEY) as key:
+                winreg.DeleteValue(key, self.name)
+
+        def __str__(self) -> str:
+            return rf"HKEY_CURRENT_USER\{_RUN_KEY}\{self.name}"
