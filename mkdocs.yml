@@ -50,6 +50,7 @@ nav:
   - How-to guides:
       - how-to/install.md
       - how-to/contribute-data.md
+      - how-to/volunteer.md
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md
       - how-to/run-a-gateway.md

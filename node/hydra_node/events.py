@@ -557,7 +557,7 @@ class AwaitingFunds(Event, frozen=True):
 
 
 class VolunteerStarted(Event, frozen=True):
-    """The process `pid` takes job after job in the background, with up to `stake_wei` at stake."""
+    """The process `pid` takes job after job in the background, with `stake_wei` at stake."""
 
     pid: int
     stake_wei: int

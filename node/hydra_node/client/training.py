@@ -81,7 +81,7 @@ async def train_within(
     report: Listener,
 ) -> None:
     """Train under the owner's changing limits, and publish the activity under the name of the `wallet`."""
-    governor = Governor(limits, host.store, Activity(wallet=wallet, pid=os.getpid(), folder=str(host.directory)))
+    governor = Governor(limits, host.store, Activity.starting(limits.home, wallet, host.directory))
     governed = replace(options, availability=governor)
     lines = ProgressLines(report, client.currency)
 

@@ -14,7 +14,7 @@ from typing import Protocol
 import platformdirs
 
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import write_private
+from hydra_node.system.filesystem import remove, write_private
 
 
 class LoginEntry(Protocol):
@@ -70,7 +70,7 @@ class _File:
         write_private(self.path, self.render(self.path.stem, command))
 
     def remove(self) -> None:
-        self.path.unlink(missing_ok=True)
+        remove(self.path)
 
     def __str__(self) -> str:
         return str(self.path)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from hydra_node import Client, Config
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.p2p.host import Host
 from hydra_node.roles.contributor.submit import Submitter
@@ -24,7 +25,7 @@ from tests.support.browser import (
     sponsored,
 )
 from tests.support.submissions import prepare
-from tests.support.validator.validators import HYDRA, World, quiet, running_world
+from tests.support.validator.validators import HYDRA, PASSWORD, World, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 TIMEOUT_MS = 90_000
@@ -115,6 +116,25 @@ def test_pages_are_accessible_on_mobile_and_desktop(scene: Scene, scheme: str) -
     page.get_by_label("Password").fill(scene.url.partition("secret=")[2])
     page.get_by_role("button", name="Sign in").click()
     expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+
+
+def test_pause_this_machine_from_its_page(scene: Scene) -> None:
+    world = scene.world
+    network = {"rpc": world.chain.rpc_url, "deployment": world.folder / "deployment.json"}
+    client = Client(Config(home=world.folder / "visitor", **network), password=PASSWORD)
+    page = scene.open()
+    page.get_by_role("link", name="This machine").click()
+    page.get_by_text("has not trained yet").wait_for()
+    with client.train(follow=True):
+        page.get_by_role("button", name="Pause for an hour").click()
+        page.get_by_role("heading", name="Paused").wait_for()
+        assert "until" in client.volunteer.status().paused
+        page.evaluate(AXE.read_text(encoding="utf-8"))
+        page.set_viewport_size({"width": 360, "height": 800})
+        assert accessibility_issues(page) == []
+        page.get_by_role("button", name="Resume").click()
+        page.get_by_role("heading", name="Waiting").wait_for()
+    page.get_by_role("heading", name="Stopped").wait_for()
 
 
 def test_keyboard_navigation(scene: Scene) -> None:

@@ -1,5 +1,6 @@
 """`hydra-node volunteer`: earn with a computer's spare time."""
 
+from datetime import datetime
 from typing import Annotated
 
 import msgspec
@@ -11,11 +12,13 @@ from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.volunteer.activity import State
 from hydra_node.errors import HydraError
 
+SHOWN_MESSAGES = 3
+
 
 def start(
     link: Annotated[str, typer.Argument(help="A link from `hydra-node invite`. Default: the current network.")] = "",
     rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
-    stake: Annotated[str, typer.Option(help="Total stake. Default: what the wallet has, up to ten usual stakes.")] = "",
+    stake: Annotated[str, typer.Option(help="Total stake to reach. Default: what a few jobs need.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
     at_login: Annotated[
         bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: ask on a terminal.")
@@ -53,7 +56,11 @@ def status(chain: ChainOptions, output: Output) -> None:
     """
     client = open_client(output, chain)
     found = client.volunteer.status()
-    lines = [f"{each.state}: {each.detail} (wallet {each.wallet})" for each in found.trainers]
+    lines = []
+    for trainer in found.trainers:
+        lines.append(f"{trainer.state}: {trainer.detail} (wallet {trainer.wallet})")
+        for at, message in trainer.messages[-SHOWN_MESSAGES:]:
+            lines.append(f"  {datetime.fromtimestamp(at):%d %b %H:%M}  {message}")
     if all(each.state is State.STOPPED for each in found.trainers):
         lines.append("to start earning: hydra-node volunteer start")
     if found.paused:

@@ -22,6 +22,7 @@ from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
 from hydra_node.events import Busy, Event, Note
+from hydra_node.system.terminal import can_prompt
 
 _spinner = contextlib.ExitStack()  # a process has one terminal
 _PIPE_WIDTH = 1_000
@@ -134,7 +135,7 @@ class InteractiveOutput(Output):
     def offer(self, question: str) -> bool:
         """Return whether the user wants something optional. Only a person at a terminal can accept, not `yes`."""
         stop_spinner()
-        can_ask = not (self.yes or self.as_json) and sys.stdin.isatty()
+        can_ask = not (self.yes or self.as_json) and can_prompt()
         return can_ask and typer.confirm(question)
 
 

@@ -18,6 +18,7 @@ from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
 from filelock import FileLock, Timeout
+from msgspec.structs import replace
 
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
 from hydra_node.client import training
@@ -27,13 +28,13 @@ from hydra_node.client.registry import Rank, Registration, register
 from hydra_node.client.session import Session
 from hydra_node.client.volunteer import LOG_FILE, folder_of, pause, saved_password
 from hydra_node.client.volunteer.activity import NOT_RUNNING, Activity, State, publish
-from hydra_node.client.volunteer.enrollment import Enrollment, holdings
+from hydra_node.client.volunteer.enrollment import Enrollment
 from hydra_node.client.volunteer.limits import Limits, LimitSource, apply_priority
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.system import allocator, processes, supervisor
+from hydra_node.system import allocator, processes, supervisor, terminal
 
 RETRY_SECONDS = 30.0
 STOP_POLL_SECONDS = 0.5
@@ -73,12 +74,10 @@ class Service:
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)
         session = Session(config, self._on_event, lambda _question: False, password)
-        # A stake that was agreed to in play money must not be placed in real money, after the owner joins elsewhere.
-        if not enrollment.covers(session.reader, session.address):
-            raise HydraError("the network or the wallet has changed", remedy="run: hydra-node volunteer start")
-        stake = min(enrollment.stake_wei, holdings(session.reader, session.address))
+        _ = session.reader  # this reports an unreachable chain, for which a daemon's connection would wait in silence
         folder = Node(session).folder / "training"
-        options = TrainerOptions(folder, stake=stake, min_pay=enrollment.min_pay_wei, follow=True)
+        # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.
+        options = TrainerOptions(folder, stake=0, min_pay=enrollment.min_pay_wei, follow=True)
         limits = LimitSource(self.home, defaults=Limits.for_volunteer())
         training.launch(session, session.connect(signing=True, daemon=True), options, limits).wait()
 
@@ -86,7 +85,7 @@ class Service:
         if event.message:
             _log.info("%s", event)
         if isinstance(event, Notice) and event.topic in (Topic.EXPELLED, Topic.BANNED):
-            # A faulty machine would otherwise top its stake up and lose it again, until the wallet is empty.
+            # A faulty machine would otherwise lose the rest of its stake in the next jobs.
             reason = f"validators found a wrong result in job {event.job}, so this computer may be faulty"
             pause.begin(self.home, pause.Pause(reason))
 
@@ -100,13 +99,13 @@ class Service:
 
     def _publish(self, state: State, detail: str) -> None:
         _log.info("%s: %s", state, detail)
-        folder = str(folder_of(self.home))
-        report = Activity(wallet=self.enrollment.wallet, pid=os.getpid(), folder=folder, state=state, detail=detail)
-        publish(self.home, report)
+        report = Activity.starting(self.home, self.enrollment.wallet, folder_of(self.home))
+        publish(self.home, replace(report, state=state, detail=detail))
 
 
 def main() -> None:
     """Run the volunteer of a home, unless it already runs."""
+    terminal.prepare_streams()
     parser = argparse.ArgumentParser(description=main.__doc__)
     parser.add_argument("home", type=Path)
     parser.add_argument("--password-on-stdin", dest="password_file", action="store_const", const=STANDARD_INPUT)

@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import os
 import time
 from enum import StrEnum, auto
 from pathlib import Path
@@ -16,7 +17,7 @@ from hydra_node.client.volunteer import folder_of
 from hydra_node.client.volunteer.limits import Limits
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.filesystem import private_directory, read_shared, write_private
 
 NOT_RUNNING = "the trainer is not running"
 KEPT_MESSAGES = 8
@@ -67,6 +68,12 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     jobs: dict[int, JobProgress] = {}
     messages: tuple[tuple[int, str], ...] = ()
 
+    @classmethod
+    def starting(cls, home: Path, wallet: str, folder: Path) -> Self:
+        """Return this process's first report. It keeps the wallet's unfinished jobs, whose pay is still pending."""
+        jobs = next((each.jobs for each in read_all(home) if each.wallet == wallet), {})
+        return cls(wallet=wallet, pid=os.getpid(), folder=str(folder), jobs=jobs)
+
     def after(self, event: Event) -> Self:
         """Return the activity that follows from one of the trainer's events."""
         if isinstance(event, events.Step):
@@ -74,7 +81,10 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         text = str(event)[:MAX_MESSAGE_LENGTH]
         jobs = dict(self.jobs)
         if isinstance(event, events.Joined) and event.job:
-            jobs.setdefault(event.job, JobProgress(event.steps * event.local_steps, event.local_steps, event.rate_wei))
+            samples = jobs[event.job].samples if event.job in jobs else 0
+            jobs[event.job] = JobProgress(
+                event.steps * event.local_steps, event.local_steps, event.rate_wei, samples=samples
+            )
         if isinstance(event, events.Done) and event.job:
             jobs.pop(event.job, None)
         changed = replace(self, jobs=jobs)
@@ -92,7 +102,9 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         job = self.jobs[step.job]
         job = replace(job, step=(step.step + 1) * job.local_steps, samples=step.credited)
         share = step.share / max(step.samples, 1)
-        detail = f"job {step.job}, step {job.step:,} of {job.steps:,}; this machine computes {share:.0%} of the samples"
+        # The time shows whether the swarm has stalled since.
+        detail = f"job {step.job} reached step {job.step:,} of {job.steps:,} at {time.strftime('%H:%M')}"
+        detail += f", with {share:.0%} of the samples from this machine"
         return replace(self, state=State.TRAINING, detail=detail, jobs=self.jobs | {step.job: job})
 
 
@@ -124,7 +136,7 @@ def read_all(home: Path) -> list[Activity]:
     found = []
     for file in sorted(folder_of(home).glob("trainers/*.json")):
         with contextlib.suppress(msgspec.DecodeError):  # another release wrote it, and the next start replaces it
-            found.append(_verified(msgspec.json.decode(file.read_bytes(), type=Activity)))
+            found.append(_verified(msgspec.json.decode(read_shared(file), type=Activity)))
     return found
 
 

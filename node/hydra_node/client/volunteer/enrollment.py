@@ -1,4 +1,4 @@
-"""What a volunteer has agreed to, saved for the process that starts at login and can ask nobody."""
+"""How a volunteer was started, saved for the process that starts at login without options or variables."""
 
 from dataclasses import fields, replace
 from pathlib import Path
@@ -6,30 +6,28 @@ from typing import Any, Self
 
 import msgspec
 
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
 from hydra_node.client import config as settings
 from hydra_node.client.config import Config
 from hydra_node.client.session import Session
 from hydra_node.client.volunteer import folder_of
 from hydra_node.errors import HydraError
-from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.filesystem import private_directory, read_shared, write_private
 
 _FILE = "enrollment.json"
 
 
 class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
-    """The consent to keep up to `stake_wei` of one account at stake, on one network.
+    """The wallet that volunteers, and its options.
 
     Attributes:
+        escrow: The address of that contract, by which `start` notices that the trainer runs on an earlier network.
         min_pay_wei: As `min_pay` in `TrainerOptions`.
         variables: The settings that were not from the configuration file, as environment variables.
     """
 
     wallet: str
     address: str
-    network: str
-    stake_wei: int
+    escrow: str
     min_pay_wei: int | None
     variables: dict[str, str]
 
@@ -38,7 +36,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
         """Return the enrollment of a home, if it has one. Raises HydraError if the file is damaged."""
         path = folder_of(home) / _FILE
         try:
-            return msgspec.json.decode(path.read_bytes(), type=cls)
+            return msgspec.json.decode(read_shared(path), type=cls)
         except FileNotFoundError:
             return None
         except msgspec.DecodeError:
@@ -46,20 +44,6 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
 
     def save(self, home: Path) -> None:
         write_private(private_directory(folder_of(home)) / _FILE, msgspec.json.encode(self))
-
-    def covers(self, client: ChainClient, address: str) -> bool:
-        """Return whether the consent was given for this network and this account."""
-        return self.network == network_of(client) and self.address == address
-
-
-def network_of(client: ChainClient) -> str:
-    """Return a name that no other deployment has."""
-    return f"{client.deployment.chain_id}:{client.escrow.address}"
-
-
-def holdings(client: ChainClient, address: str) -> int:
-    """Return the wei that an account could have at stake as a trainer, including what it already has."""
-    return client.token.balance_of(address) + client.stakes.stake_of(Role.TRAINER, address)
 
 
 def lasting_password_file(config: Config) -> Path | None:

@@ -5,7 +5,6 @@ Methods import what only they need, so that a pause takes effect without waiting
 
 import hashlib
 import math
-import shlex
 import time
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -23,6 +22,7 @@ from hydra_node.client.volunteer.limits import Limits, LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.system import autostart
+from hydra_node.system.terminal import shell_command
 
 MAX_PAUSE_HOURS = 24 * 365
 
@@ -53,14 +53,16 @@ class Volunteer:
         self._home = session.config.home
 
     def start(self, link: str = "", *, rpc: str = "", stake: Amount = "", min_pay: Amount = "") -> int:
-        """Join a network, create the wallet, wait until it has funds, and take job after job in the background.
+        """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
 
-        It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where.
+        It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where. The trainer never
+        adds to the stake, so no more can be lost than was agreed to here.
 
         Args:
             link: What `Client.invite` returned. Default: the client's network.
             rpc: Your own RPC URL, to use instead of the link's.
-            stake: The total for all jobs. Default: as before, or else what the wallet has, up to ten usual stakes.
+            stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
+                tokens on most networks, stakes what it has, up to ten times that.
             min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens.
 
         Returns:
@@ -101,7 +103,7 @@ class Volunteer:
         session.note(f"the trainer will start at login, through {entry}; to undo that: hydra-node volunteer stop")
         if not autostart.has_desktop():
             session.note(
-                f"warning: only a desktop login starts it; on a server, have systemd run: {shlex.join(command)}"
+                f"warning: only a desktop login starts it; on a server, have systemd run: {shell_command(command)}"
             )
 
     def forget_password(self) -> None:

@@ -5,6 +5,7 @@ import os
 import time
 from pathlib import Path
 
+from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
 from hydra_node.client import background, networks
@@ -13,11 +14,12 @@ from hydra_node.client.node import Node
 from hydra_node.client.registry import Rank, processes
 from hydra_node.client.session import Session
 from hydra_node.client.volunteer import LOG_FILE, activity, folder_of, pause, saved_password
-from hydra_node.client.volunteer.enrollment import Enrollment, holdings, network_of, unsaved_settings
+from hydra_node.client.volunteer.enrollment import Enrollment, unsaved_settings
 from hydra_node.client.volunteer.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import AwaitingFunds, Busy, VolunteerStarted
+from hydra_node.events import AwaitingFunds, Busy, Staked, VolunteerStarted
 from hydra_node.protocol.campaigns.terms import usual_stake
+from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
 
@@ -35,20 +37,24 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
         networks.adopt(session, link, rpc, replace=False)
     elif rpc:
         raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
-    currency = session.reader.currency
+    least_pay = _least_pay(session, min_pay)
     if all(each.name != session.wallet_name for each in session.wallets.list()):
         session.wallets.new(session.wallet_name, session.password(is_new=True))
     wallet = session.wallets.require(session.wallet_name)
     session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")
 
-    enrollment = _enroll(session, stake, min_pay)
     pid = next((each.pid for each in processes(folder_of(home)).values()), None)
+    _require_no_other_trainer(session, pid)
+    staked = _stake(session, stake)
+
+    enrollment = Enrollment(
+        wallet=wallet.name,
+        address=wallet.address,
+        escrow=session.reader.escrow.address,
+        min_pay_wei=least_pay,
+        variables=unsaved_settings(session),
+    )
     if pid is None or enrollment != Enrollment.load(home):
-        _require_no_other_trainer(session, pid)
-        session.confirm(
-            f"Stake up to {currency.format(enrollment.stake_wei, 'exact')} from {wallet.address}?"
-            " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
-        )
         password = verified_password(session)
         session.report(Busy("starting the trainer"))
         background.stop(folder_of(home), background.STOP_SECONDS)
@@ -58,7 +64,7 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
     text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
     if paused := pause.current(home):
         text = f"the trainer runs, but {paused}; to continue: hydra-node volunteer resume"
-    session.report(VolunteerStarted(text, pid, enrollment.stake_wei))
+    session.report(VolunteerStarted(text, pid, staked))
     return pid
 
 
@@ -78,32 +84,43 @@ def verified_password(session: Session) -> Password:
     return session.password()
 
 
-def _enroll(session: Session, stake: Amount, min_pay: Amount) -> Enrollment:
-    """Wait for funds, and return the terms to agree to. Amounts that are left out stay as they were."""
-    client = session.reader
-    most = USUAL_STAKES * usual_stake(client)
-    least_pay = None
-    earlier = Enrollment.load(session.config.home)
-    if earlier and earlier.covers(client, session.address):
-        most, least_pay = earlier.stake_wei, earlier.min_pay_wei
-    least = min(most, usual_stake(client))
-    if stake != "":
-        least = most = positive_amount(stake, client.currency)
+def _least_pay(session: Session, min_pay: Amount) -> int | None:
+    currency = session.reader.currency
     if min_pay != "":
-        least_pay = positive_amount(min_pay, client.currency)
-    if most < client.training.min_trainer_stake():
-        usual = client.currency.format(usual_stake(client), "up")
-        raise InvalidOptionError("no job accepts so small a stake", expected=f"about {usual}", remedy="raise --stake")
+        return positive_amount(min_pay, currency)
+    earlier = Enrollment.load(session.config.home)
+    return earlier.min_pay_wei if earlier else None
 
-    _wait_for_funds(session, least)
-    return Enrollment(
-        wallet=session.wallet_name,
-        address=session.address,
-        network=network_of(client),
-        stake_wei=min(most, holdings(client, session.address)),
-        min_pay_wei=least_pay,
-        variables=unsaved_settings(session),
+
+def _stake(session: Session, wanted: Amount) -> int:
+    """Wait for funds, stake what is missing once the user agrees, and return the total stake in wei."""
+    client = session.reader
+    usual = usual_stake(client)
+    needed = usual if wanted == "" else positive_amount(wanted, client.currency)
+    if needed < client.training.min_trainer_stake():
+        expected = f"about {client.currency.format(usual, 'up')}"
+        raise InvalidOptionError("no job accepts so small a stake", expected=expected, remedy="raise --stake")
+    _wait_for_funds(session, needed)
+    account = client.stakes.account_of(Role.TRAINER, session.address)
+    if account.active >= needed:
+        return account.active
+
+    total = min(USUAL_STAKES * usual, _holdings(session)) if wanted == "" else needed
+    session.confirm(
+        f"Stake {client.currency.format(total - account.active, 'exact')} from {session.address}?"
+        " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
     )
+    signer = session.signer  # this may ask for the password, so it precedes the spinner
+    session.report(Busy("waiting for the chain"))
+    added = stake_up_to(signer, total - account.allocated)
+    session.report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
+    return total
+
+
+def _holdings(session: Session) -> int:
+    """Return the wei that the wallet could have at stake, including what it already has."""
+    client = session.reader
+    return client.token.balance_of(session.address) + client.stakes.stake_of(Role.TRAINER, session.address)
 
 
 def _wait_for_funds(session: Session, stake: int) -> None:
@@ -121,7 +138,7 @@ def _wait_for_funds(session: Session, stake: int) -> None:
 
 def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
     client, address = session.reader, session.address
-    missing = max(0, stake - holdings(client, address))
+    missing = max(0, stake - _holdings(session))
     needs_gas = not client.rpc.balance_of(address)
     lacking = []
     if missing:

@@ -77,6 +77,7 @@ def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
         ("password_file", "absent"),
         ("upload_limit", "-1"),
         ("upload_limit", "much"),
+        ("hours", "7-9"),
         ("max_fee", "30"),
         ("web", "here"),
         ("bootstrap", "x"),
@@ -101,6 +102,13 @@ def test_default_location_follows_xdg(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", "/configuration")
     monkeypatch.setattr("sys.platform", "linux")
     assert settings.config_file() == Path("/configuration/hydra/config.toml")
+
+
+def test_naming_the_default_home_does_not_move_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("HYDRA_HOME")
+    in_the_parent = settings.config_file()
+    monkeypatch.setenv("HYDRA_HOME", str(settings.default_home()))
+    assert settings.config_file() == in_the_parent
 
 
 def test_the_documentation_lists_every_setting() -> None:

@@ -54,7 +54,7 @@ def make_trainer(
     job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9))
     job.terms = TrainingTerms(1, 1000, 9, 1)
     chosen = ChosenJob(job, 100.0, JobSandbox())
-    options = replace(options, workload=lambda *_, **__: MagicMock(omitted=0))
+    options.workload = lambda *_, **__: MagicMock(omitted=0)
     trainer = Trainer(
         MagicMock(peer_id="me"),
         MagicMock(),
@@ -86,6 +86,15 @@ async def test_trainer_leaves_the_swarm_pauses_and_resumes(tmp_path: Path, monke
         await expect("resumed", "entered")
         trainer._monitor.is_closed = True
         await expect("awaiting_settlement")
+
+
+async def test_trainer_rejoins_with_changed_limits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    events = asyncio.Queue[tuple[str, str]]()
+    options = TrainerOptions(tmp_path)
+    async with asyncio.timeout(30), in_background(make_trainer(monkeypatch, options, events).run()):
+        assert await events.get() == ("entered", "")
+        options.worker = replace(options.worker, cpu_limit=0.5)
+        assert [await events.get(), await events.get()] == [("left", ""), ("entered", "")]
 
 
 async def interrupt(

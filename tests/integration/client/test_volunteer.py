@@ -1,0 +1,157 @@
+"""A volunteer's whole path on a devnet, with the system's real keyring and login entry."""
+
+import contextlib
+import json
+import secrets
+import shutil
+import subprocess
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from hydra_node import Activity, Client, Config, HydraError, events
+from hydra_node.client import config
+from hydra_node.client.volunteer.onboarding import service_command
+from hydra_node.system import priority, supervisor
+from tests.support.commands import PASSWORD, run_in, save
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+HYDRA = 10**18
+
+
+@pytest.fixture(scope="module")
+def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
+    """The owner of a shared devnet with a validator."""
+    client = Client(Config(home=tmp_path_factory.mktemp("operator")), password=PASSWORD)
+    try:
+        client.devnet.up(port=0, trainers=0, share="127.0.0.1", user=client.create_wallet())
+        yield client
+    finally:
+        client.stop_node()
+        client.devnet.down()
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The volunteer's home, whose name needs quoting."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    monkeypatch.setenv("HYDRA_BUSY_LIMIT", "1")  # other tests keep this machine busy
+    folder = tmp_path / "Zoë's $5"
+    yield folder
+    Client(Config(home=folder)).volunteer.stop()
+
+
+@pytest.fixture
+def log_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[], object]]:
+    """Run a private keyring, and yield a function that launches the login entry as GNOME does."""
+    if not all(map(shutil.which, ("dbus-daemon", "gnome-keyring-daemon", "gio", "gdbus"))):
+        pytest.skip("no keyring is installed; on Debian: sudo apt-get install -y dbus gnome-keyring libglib2.0-bin")
+    address = f"unix:abstract=hydra-{secrets.token_hex(8)}"
+    monkeypatch.delenv("PYTHON_KEYRING_BACKEND")
+    monkeypatch.setenv("DBUS_SESSION_BUS_ADDRESS", address)
+    for variable in ("XDG_DATA_HOME", "XDG_RUNTIME_DIR"):
+        monkeypatch.setenv(variable, str(tmp_path))
+    log = tmp_path / "desktop.log"
+    with contextlib.ExitStack() as stack:
+        bus = supervisor.start("D-Bus", ["dbus-daemon", "--session", "--print-address", f"--address={address}"], log)
+        stack.callback(bus.stop)
+        bus.wait_until_ready(lambda: address in log.read_text(), 60)
+        daemon = ["gnome-keyring-daemon", "--foreground", "--unlock", "--components=secrets"]
+        stack.callback(supervisor.start("the keyring", daemon, log, secret=b"login").stop)
+        subprocess.run(["gdbus", "wait", "--session", "org.freedesktop.secrets"], check=True, timeout=60)
+        yield lambda: subprocess.run(["gio", "launch", *tmp_path.glob("autostart/*")], check=True, timeout=60)
+
+
+def command(home: Path, *arguments: str, password: str | None = None) -> str:
+    done = run_in(home, "volunteer", *arguments, password=password, timeout=400)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+def reaches(client: Client, state: str, detail: str = "") -> Activity:
+    def matching() -> Activity | None:
+        trainers = client.volunteer.status().trainers
+        return next((each for each in trainers if each.state == state and detail in each.detail), None)
+
+    found = supervisor.poll(matching, 300)
+    assert found, client.volunteer.status()
+    return found
+
+
+def test_from_a_link_to_pay_through_a_pause_and_a_restart(
+    operator: Client, home: Path, log_in: Callable[[], object], tmp_path: Path
+) -> None:
+    start = ("start", operator.invite(), "--yes", "--at-login")
+    command(home, "limits", "--cpu-limit", "0.02")  # so that the job outlasts the pause
+    command(home, *start, password=PASSWORD)
+    client = Client(Config.load(home=home))
+    process = psutil.Process(reaches(client, "waiting").pid)
+    assert PASSWORD not in str([process.cmdline(), process.environ()])
+    command(home, *start)
+    assert reaches(client, "waiting").pid == process.pid
+
+    job = ("--model=cnn", "--data", save(tmp_path / "digits.npz", 0, 400), "--steps=60", "--batch=64")
+    terms = ("--min-trainers=1", "--reward=50", "--rate=0.001", "--no-wait", "--yes")
+    created = run_in(operator.config.home, "job", "create", *job, *terms, timeout=400)
+    assert created.returncode == 0, created.stderr
+    reaches(client, "training")
+    command(home, "pause")
+    assert reaches(client, "paused").jobs[1].step < 60
+
+    process.kill()
+    reaches(client, "stopped")
+    log_in()
+    reaches(client, "paused")
+    [earning] = client.volunteer.earnings()
+    assert earning.paid_wei + earning.pending_wei > 0
+    command(home, "resume")
+    reaches(client, "training")
+    command(home, "limits", "--cpu-limit", "1")
+    assert supervisor.poll(lambda: not client.volunteer.status().trainers[0].jobs, 400), client.volunteer.status()
+    earned = json.loads(command(home, "status", "--json").splitlines()[-1])
+    assert earned["paid_wei"] == client.balance().tokens_wei == 60 * 64 * HYDRA // 1000
+    assert earned["pending_wei"] == 0
+
+    assert run_in(home, "volunteer", "stop", "--forget-password", password="a guess").returncode == 2
+    assert not client.volunteer.status().starts_at_login and not client.node_status().running
+    command(home, "start")  # the keyring still has the password
+    command(home, "stop", "--forget-password", password=PASSWORD)
+    assert "no wallet password" in run_in(home, "volunteer", "start", password=None).stderr
+    assert not [file for file in tmp_path.rglob("*") if file.is_file() and PASSWORD.encode() in file.read_bytes()]
+
+
+def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("HYDRA_PRIORITY")
+    shortages = []
+
+    def send_funds(event: events.Event) -> None:
+        if isinstance(event, events.AwaitingFunds):
+            shortages.append(event.missing_wei // HYDRA)
+            operator.devnet.fund(event.address, 300)
+
+    hesitant = Client(Config(home=home), password=PASSWORD, on_event=send_funds, confirm=lambda it: "Stake" not in it)
+    with pytest.raises(HydraError, match="not confirmed: Stake 1500"):
+        hesitant.volunteer.start(operator.invite(), stake=1500)
+    assert shortages == [500, 200] and hesitant.balance().stake_wei["trainer"] == 0
+
+    client = Client(Config.load(home=home), password=PASSWORD)
+    pid = client.volunteer.start(stake=200)
+    assert priority.is_low(psutil.Process(pid))
+    assert client.volunteer.start() == pid and client.balance().stake_wei["trainer"] == 200 * HYDRA
+    with pytest.raises(HydraError, match="password_file"):
+        client.volunteer.start_at_login()
+    assert not client.volunteer.status().starts_at_login
+    assert client.volunteer.stop() and not client.volunteer.stop()
+
+    # A login with a password file, before the network is up.
+    (home / "password").write_text(PASSWORD)
+    config.update({"password_file": str(home / "password"), "rpc": "http://127.0.0.1:9", "priority": "normal"}, home)
+    service = supervisor.start("the volunteer", service_command(home), home / "log")
+    try:
+        reaches(client, "waiting", "127.0.0.1:9")
+        config.update({"rpc": client.config.rpc}, home)
+        reaches(client, "waiting", "for a training job")
+    finally:
+        service.stop()
