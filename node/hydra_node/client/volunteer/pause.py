@@ -36,7 +36,7 @@ def end(home: Path) -> None:
 def current(home: Path) -> Pause | None:
     """Return the pause that holds now."""
     try:
-        pause = msgspec.json.decode(read_shared(_file(home)), type=Pause)
+        pause = msgspec.json.decode(filesystem.read_shared(_file(home)), type=Pause)
     except FileNotFoundError:
         return None
     except msgspec.DecodeError:  # a damaged file still shows that a pause was wanted

@@ -55,7 +55,7 @@ def test_every_parameter_has_help() -> None:
 
 def test_the_main_help_describes_a_few_commands_and_names_all() -> None:
     shown = CliRunner().invoke(node, ["--help"]).stdout
-    assert len(re.findall(r"^  \w[\w-]+  +[A-Z]", shown, re.MULTILINE)) == 14
+    assert len(re.findall(r"^  \w[\w-]+  +[A-Z]", shown, re.MULTILINE)) == 15
     assert set(typer.main.get_group(node).commands) <= set(re.findall(r"[\w-]+", shown))
 
 

@@ -41,7 +41,11 @@ FLAGS: dict[type, set[str]] = {
     InteractiveOutput: {"--json", "--yes"},
 }
 # Each has an option of its own in place of the shared one.
-OWN_OPTIONS = {("hydra-node", "join"): "--rpc"}
+OWN_OPTIONS = {
+    ("hydra-node", "join"): "--rpc",
+    ("hydra-node", "volunteer", "start"): "--rpc",
+    ("hydra-node", "volunteer", "limits"): "--upload-limit",
+}
 
 
 def program_of(group: type, received: list[Any]) -> Commands:
