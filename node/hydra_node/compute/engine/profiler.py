@@ -1,6 +1,7 @@
 """What a job costs on this machine. Memory is counted before anything is allocated; throughput is measured."""
 
 import math
+import sys
 import time
 import timeit
 from collections.abc import Mapping, Sequence
@@ -184,10 +185,11 @@ def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
     spec = model.program.spec
     counts = (1, min(len(samples), _typical_inner_batch(spec)))
     works = [partial(model.gradient, samples.draw_first(spec, count)) for count in counts]
+    clock = time.perf_counter if sys.platform == "win32" else time.thread_time  # which there ticks only every 16 ms
     times: list[list[float]] = []
     # Alternating exposes both sizes to the same load, and short steps need many repetitions to outlast the warmup.
     while len(times) < 2 or (len(times) < 20 and np.sum(times) < MEASURE_SECONDS):
-        times.append([timeit.timeit(work, timer=time.thread_time, number=1) for work in works])
+        times.append([timeit.timeit(work, timer=clock, number=1) for work in works])
     single, typical = _inner_step_seconds(model) + np.min(times, axis=0)
     return bool(2 * single > typical)
 

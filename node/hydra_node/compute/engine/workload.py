@@ -130,7 +130,7 @@ class TrainingWorkload:
         self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
         self._loss: float | None = None  # of this step's local batch, once it has been computed
         self._timing: Timing | None = None
-        self._contributed_at = self._applied_at = time.monotonic()
+        self._contributed_at = self._applied_at = time.perf_counter()
         self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
         self._state_lock = threading.Lock()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="training")
@@ -166,14 +166,14 @@ class TrainingWorkload:
                 expected=f"pending positions (cursor at {sampler_state.cursor})",
             )
 
-        started = time.monotonic()
+        started = time.perf_counter()
         count = length(ranges)
         computed, timing = await self._in_thread(partial(self._compute, ranges))
         if count:
             self._loss = computed.loss
             self._timing = timing
 
-        self._contributed_at = time.monotonic()
+        self._contributed_at = time.perf_counter()
         telemetry = self._telemetry(count, self._contributed_at - started, timing)
         return Contribution(computed.vector, count, telemetry, attachment(computed, self.swarm, step, self._me))
 
@@ -208,9 +208,9 @@ class TrainingWorkload:
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply a committed step, and return the new state digest."""
         self._expect(committed.step)
-        started = time.monotonic()
+        started = time.perf_counter()
         digest = await self._in_thread(lambda: self._apply(committed))
-        now = time.monotonic()
+        now = time.perf_counter()
         self._apply_seconds = now - started
         self._wait_seconds = now - self._contributed_at
         if self._loss is not None and self._me not in committed.record.contributors:

@@ -29,6 +29,7 @@ from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.sharded import CACHE_BYTES
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
 from hydra_node.protocol.jobs import sandboxed
@@ -247,7 +248,10 @@ def _limits(job: _Job, allowance: Allowance | None = None, samples: int = 0) -> 
     if allowance is None:
         return limits  # the owner's limit may be too low for any job, which `check_memory` will say
     memory = limits.memory + allowance.memory
-    return limits._replace(memory=min(memory, job.worker.memory_limit or memory))
+    if job.worker.memory_limit is not None:
+        # The dataset's cache is not counted, and must not make an honest job that barely fits look like a runaway.
+        memory = min(memory, job.worker.memory_limit + CACHE_BYTES)
+    return limits._replace(memory=memory)
 
 
 @dataclass(frozen=True, slots=True)
