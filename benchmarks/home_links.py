@@ -1,12 +1,23 @@
-"""A paid, audited job with local steps on home links, against synchronous training and hivemind.
+"""Paid, audited jobs on home links, against one machine, synchronous training and hivemind.
 
-    python -m benchmarks.home_links --seed N --json OUT [--case lora|scratch] [options of job create, for lora]
+    python -m benchmarks.home_links --seed N --json OUT [--case homes|lora|scratch] [options of job create, for lora]
 
 The job runs through the command line on a private devnet, with one network namespace per host (`harness.networks`).
-Four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the last is behind NAT.
 The validator has 20 Mbit/s. The sponsor and the bootstrap peer share a server. Downlinks and the chain's RPC are not
-throttled, and RPC traffic is not counted. `lora` fine-tunes a pretrained encoder, and `scratch` trains a
-byte-level GPT-2. Requires Linux and root.
+throttled, and RPC traffic is not counted. Requires Linux and root.
+
+`homes` asks whether six homes beat one. They fine-tune a pretrained encoder with LoRA, and the planner chooses the
+rest. Each has `--cpu-limit 0.2`, a 20 Mbit/s uplink and its own NAT router (`harness.homes`), of which three offer
+UPnP. It needs two idle cores, nftables and miniupnpd.
+
+- `speedup` is the time that `one` trainer needs to reach the job's final held-out loss, over the job's wall time from
+  the start of its first step to the end of its last. `one` runs the synchronous job that the planner makes for a single
+  trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
+- `throughput` is the ratio of the samples per second, whatever the loss.
+- `relayed` is the bytes that any peer has relayed, over all that hosts have sent from the first step on.
+
+In the other cases, four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the
+last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2.
 
 - `utilisation` is the trainers' CPU time for committed contributions over the time that the steps would take with a
   core per trainer. `benchmarks.support.utilisation` has the formula and defines `compute`, `imbalance` and `exposed`.
@@ -51,6 +62,7 @@ from rich.console import Console
 
 from benchmarks.allreduce import run
 from benchmarks.support import result
+from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
 from benchmarks.workers import WORKERS
@@ -59,22 +71,32 @@ from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
 from harness.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
-from harness.networks import Link, SlowLinks
+from harness.homes import Home, Homes, Public, relayed_bytes
+from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
 from harness.processes import receive
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.evaluate import evaluate, read_checkpoint
 from hydra_node.compute.engine.workload import Timing
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
+from hydra_node.datasets import importing
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.protocol.jobs.job import final_checkpoint
+from hydra_node.roles.sponsor import planner
 from hydra_node.roles.sponsor.base_model import locate
+from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.system import allocator
 
 MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
 VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
 COUNT = len(TRAINERS)
+HOMES = tuple(Home(rate=20 * MBIT, upnp=index % 2 == 0) for index in range(6))
+HOMES_RTT = 0.04
+CPU_LIMIT = 0.2
+LORA_RANK = 8
+CASES = ("homes", "lora", "scratch")
 SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
 ROW = 33
@@ -83,8 +105,14 @@ GPT = {"model_type": "gpt2", "vocab_size": 257, "n_positions": ROW, "n_embd": 96
 STALL_SECONDS = 600  # the default assumes that every participant has a machine of its own
 LOW_PRIORITY = ("sh", "-c", '[ ! -w /proc/self/autogroup ] || echo 10 >/proc/self/autogroup; exec nice "$@"', "sh")
 """Leaves the validator the core that it would have on its own machine, since trainers wait when certificates lag."""
+TRAFFIC_SECONDS = 0.5  # between two readings of the counters
 HIVEMIND_ROUNDS = 3
-UNITS = {"loss": "nats", "bytes": "B", "download_bytes": "B", **dict.fromkeys(("time", *StepTime._fields), "s")}
+UNITS = {
+    "loss": "nats",
+    "bytes": "B",
+    "download_bytes": "B",
+    **dict.fromkeys(("time", "training", *StepTime._fields), "s"),
+}
 
 screen = Screen(Console(stderr=True, force_terminal=False))
 note = screen.stage
@@ -106,16 +134,27 @@ class Report:
 
 
 class Trained(NamedTuple):
-    """A settled job's spec, model, certified samples and mean CPU seconds per trainer and outer step."""
+    """A settled job.
+
+    Attributes:
+        spec: As the planner made it.
+        checkpoint: The final model.
+        samples: Those in certified steps.
+        timings: For each outer step, those of its contributions by the trainer's host.
+        seconds: From the start of the first step until every trainer has applied the last.
+        sent: The bytes that all hosts have sent from the first step to the settlement.
+    """
 
     spec: TrainingSpec
     checkpoint: bytes
     samples: int
-    compute: float
+    timings: list[dict[int, Timing]]
+    seconds: float
+    sent: int
 
 
 @contextlib.asynccontextmanager
-async def forward_port(network: SlowLinks, hosts: range, port: int) -> AsyncIterator[None]:
+async def forward_port(network: Network, hosts: range, port: int) -> AsyncIterator[None]:
     """Forward a loopback port of each host to that of the calling thread's host, bypassing the links."""
 
     async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -149,7 +188,7 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
         "lr": 2e-3,
     }
     if case == "lora":
-        options |= {"model": arguments.model, "data": arguments.data, "lora": 8}
+        options |= {"model": arguments.model, "data": arguments.data, "lora": LORA_RANK}
     else:
         model, data, job_file = folder / "gpt", folder / "text.jsonl", folder / "job.toml"
         model.mkdir()
@@ -163,83 +202,144 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
     return with_defaults(given, *(f"--{name}={value}" for name, value in options.items()))
 
 
-async def run_job(network: SlowLinks, folder: Path, arguments: argparse.Namespace, report: Report) -> Trained:
-    """Run the job from the server, which the calling thread must have joined."""
-    trainers = [
-        Node(f"trainer-{'abcd'[host]}", wrapper=[*network.within(host), *LOW_PRIORITY]) for host in range(COUNT)
-    ]
-    validators = [Node("validator", wrapper=network.within(COUNT))]
+def train(
+    network: Homes | SlowLinks, folder: Path, trainers: Sequence[Node], options: list[str], report: Report
+) -> Trained:
+    """Run a job to its settlement. The hosts are the trainers', then the validator's, and last the server."""
+    with network.joined(network.hosts - 1):
+        trained = run_until_interrupted(run_job(network, folder, trainers, options, report))
+    for number in (signal.SIGINT, signal.SIGTERM):  # the closed event loop leaves them without effect
+        signal.signal(number, signal.default_int_handler)
+    return trained
+
+
+async def run_job(
+    network: Homes | SlowLinks, folder: Path, trainers: Sequence[Node], options: list[str], report: Report
+) -> Trained:
+    server = network.hosts - 1
+    validators = [Node("validator", wrapper=network.within(len(trainers)))]
     traffic: list[tuple[float, int]] = []
+    finished_at: list[float] = []
 
     def sample_traffic() -> object:
-        traffic.append((time.time(), sum(network.sent)))
+        if not traffic or time.time() >= traffic[-1][0] + TRAFFIC_SECONDS:
+            traffic.append((time.time(), sum(network.sent)))
         return cluster[trainers[0].name].last("step")
 
-    listen = f"{network.address(COUNT + 1)}:0"
+    def observe(name: str, event: Any) -> None:
+        screen.event(name, event)
+        if event["event"] == "trained":
+            finished_at.append(time.time())
+
     async with contextlib.AsyncExitStack() as stack:
-        starting = Cluster.start(folder, trainers, validators, screen.event, cleanup=True, listen=listen)
+        listen = f"{network.address(server)}:0"
+        starting = Cluster.start(folder, trainers, validators, observe, cleanup=True, listen=listen)
         cluster = await stack.enter_async_context(starting)
         cluster.stall_seconds = max(cluster.stall_seconds, STALL_SECONDS)
         rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
-        await stack.enter_async_context(forward_port(network, range(COUNT + 1), rpc_port))
-        options = job_options(cluster.folder, report.case, arguments)
+        await stack.enter_async_context(forward_port(network, range(server), rpc_port))
         opened = time.time()
         await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"))
         await cluster.until(sample_traffic, "the first step")
         outcome = await cluster.finish()
         sent, ended = list(network.sent), time.time()
         spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
-        steps = committed_work(cluster, outcome, spec)
-        times = [step_time(step, following, COUNT) for step, following in itertools.pairwise(steps)]
-        started = min(work.timing.started for work in steps[0])
+        timings = committed_work(cluster, outcome)
+        started = min(timing.started for timing in timings[0].values())
         download = max((count for at, count in traffic if at <= started), default=0)
         accounts = [outcome.accounts[node.name] for node in trainers]
         report.details[report.case] = {
             "spec": spec.to_dict(),
-            "steps": [each._asdict() for each in times],
             "samples_by_trainer": [each.samples for each in accounts],
             "bytes_by_host": sent,
         }
         report.add(
             "hydra",
-            utilisation=utilisation(times),
-            **dict(zip(StepTime._fields, zip(*times, strict=True), strict=True)),
-        )
-        report.add(
-            "hydra",
             paid_fraction=sum(each.paid for each in accounts) / sum(each.owed for each in accounts),
             slashed=sum(each.slashed for each in outcome.accounts.values()),
             bytes=sum(sent) - download,
-            bytes_ratio=synchronous_bytes(spec) / (sum(sent) - download),
             download_bytes=download,
             outer_steps=spec.steps,
             time=ended - opened,
         )
         model = await final_checkpoint(cluster.client, cluster.ipfs, outcome.job)
         checkpoint = await asyncio.to_thread(cluster.ipfs.cat, model)
-        compute = statistics.mean(each.compute for each in times)
-        return Trained(spec, checkpoint, sum(each.samples for each in accounts), compute)
+        samples = sum(each.samples for each in accounts)
+        return Trained(spec, checkpoint, samples, timings, finished_at[-1] - started, sum(sent) - download)
 
 
-def committed_work(cluster: Cluster, outcome: Outcome, spec: TrainingSpec) -> list[list[Work]]:
-    """Return the contributions to each outer step, from the trainers' events."""
-    vector_bytes = vector_format(spec).width
-    steps: list[list[Work]] = [[] for _ in outcome.steps]
-    for node, link in zip(cluster.trainers, TRAINERS, strict=True):
+def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, Timing]]:
+    """Return the contributions to each outer step by host, from the trainers' events."""
+    steps: list[dict[int, Timing]] = [{} for _ in outcome.steps]
+    for host, node in enumerate(cluster.trainers):
         peer = cluster.peer(node.name)
         # After a restart, a step's later event replaces that of the dropped attempt.
         latest = {event["step"]: event for event in cluster[node.name].events if event["event"] == "step"}
         for event in latest.values():
             if event["compute"] and peer in outcome.steps[event["step"]].contributors:
-                steps[event["step"]].append(Work(Timing(**event["compute"]), vector_bytes / link.rate + link.rtt / 2))
+                steps[event["step"]][host] = Timing(**event["compute"])
     return steps
+
+
+def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
+    """Compare six homes with one of them."""
+    options = [f"--model={arguments.model}", f"--data={arguments.data}", f"--seed={arguments.seed}"]
+    options += [f"--lora={LORA_RANK}", f"--min-trainers={len(HOMES)}", "--links=home"]
+    os.environ["HYDRA_LOG"] = "info"  # at which peers log what they relay
+    with Homes([*HOMES, Public(VALIDATOR.rate), Public()], rtt=HOMES_RTT) as network:
+        limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")
+        trainers = [Node(f"trainer-{host + 1}", limit, wrapper=network.within(host)) for host in range(len(HOMES))]
+        trained = train(network, folder, trainers, options, report)
+    logs = (path.read_text(encoding="utf-8") for path in folder.rglob("*.log"))
+    report.add("hydra", relayed=relayed_bytes(logs) / trained.sent, training=trained.seconds, samples=trained.samples)
+
+    with offline_ipfs(folder / SPONSOR) as ipfs:
+        note("planning the same job for one trainer")
+        alone = TrainingOptions(lora=LORA_RANK, min_trainers=1, seed=arguments.seed)
+        dataset = importing.create(ipfs, str(arguments.data), ReadOptions(), license_name="unknown", report=note)
+        spec = planner.store(ipfs, planner.draft(ipfs, arguments.model, dataset, alone, note), alone)
+        assert spec.validation_split == trained.spec.validation_split, "both must hold out the same samples"
+        program = open_program(ipfs, spec)
+        training, validation = open_samples(ipfs, program).split(spec)
+        loss = evaluate(program, read_checkpoint(program, trained.checkpoint), validation).loss
+        report.add("hydra", loss=loss)
+        curve = []
+        for progress in learning_curve(program, training, validation):
+            note(f"one trainer: held-out loss {progress.loss:.4f} after {progress.samples:,} samples")
+            curve.append(progress)
+
+    report.details[report.case]["one"] = {"spec": spec.to_dict(), "curve": [each._asdict() for each in curve]}
+    end = curve[-1]
+    whole_job = end.cpu_seconds / CPU_LIMIT
+    report.add("one", loss=end.loss, training=whole_job, samples=end.samples)
+    speedup = seconds_to_reach(curve, loss) / CPU_LIMIT / trained.seconds
+    report.add("hydra", speedup=speedup, throughput=(trained.samples / trained.seconds) / (end.samples / whole_job))
+
+
+def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
+    """Measure how much of four trainers' time goes into computing, and what local steps cost in accuracy."""
+    links = [link._replace(nat=host >= COUNT - arguments.nat) for host, link in enumerate(TRAINERS)]
+    with SlowLinks([*links, VALIDATOR, SERVER]) as network:
+        trainers = [Node(f"trainer-{n + 1}", wrapper=[*network.within(n), *LOW_PRIORITY]) for n in range(COUNT)]
+        trained = train(network, folder, trainers, job_options(folder.absolute(), report.case, arguments), report)
+
+        uploads = [vector_format(trained.spec).width / link.rate + link.rtt / 2 for link in TRAINERS]
+        steps = [[Work(timing, uploads[host]) for host, timing in step.items()] for step in trained.timings]
+        times = [step_time(step, following, COUNT) for step, following in itertools.pairwise(steps)]
+        report.details[report.case]["steps"] = [each._asdict() for each in times]
+        report.add("hydra", utilisation=utilisation(times), bytes_ratio=synchronous_bytes(trained.spec) / trained.sent)
+        report.add("hydra", **dict(zip(StepTime._fields, zip(*times, strict=True), strict=True)))
+
+        compare(folder, trained, arguments.baseline_lr, report)
+        if arguments.others:
+            run_hivemind(network, arguments.others, trained, statistics.mean(each.compute for each in times), report)
 
 
 def synchronous_bytes(spec: TrainingSpec) -> int:
     return spec.steps * spec.inner_steps * 2 * (COUNT - 1) * 4 * spec.parameters
 
 
-def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Report) -> None:
+def run_hivemind(network: SlowLinks, python: str, trained: Trained, compute: float, report: Report) -> None:
     """Measure a few rounds after one that opens the connections."""
     peers: list[subprocess.Popen[str]] = []
 
@@ -268,7 +368,7 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, report: Repo
             times.append(max(each["ended"] for each in advance()) - started)
             sizes.append(sum(network.sent) - before)
     total = statistics.mean(sizes[1:]) * trained.spec.steps
-    share = utilisation([StepTime(trained.compute, 0.0, seconds) for seconds in times[1:]])
+    share = utilisation([StepTime(compute, 0.0, seconds) for seconds in times[1:]])
     ratio = synchronous_bytes(trained.spec) / total
     report.add("hivemind", utilisation=share, exposed=times[1:], bytes=total, bytes_ratio=ratio)
 
@@ -298,9 +398,9 @@ def parse_arguments() -> argparse.Namespace:
     add = parser.add_argument
     add("--seed", type=int, default=1)
     add("--json", type=Path, default=Path("build/bench-home_links.json"), help="result file")
-    add("--case", choices=SCHEDULES, action="append", help="default: both")
-    add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for lora")
-    add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for lora")
+    add("--case", choices=CASES, action="append", help="default: all")
+    add("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder, for homes and lora")
+    add("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts, for homes and lora")
     add("--text", type=Path, default=find(PLAYS), help="about 1 MB, for scratch")
     add("--spec", type=json.loads, default={}, help="a job file's [spec] table as JSON; for scratch")
     add("--outer-steps", type=int, default=20)
@@ -310,11 +410,12 @@ def parse_arguments() -> argparse.Namespace:
     add("--baseline-lr", type=float, help="skip the search for the baseline's learning rate")
     add("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
     arguments, create = parser.parse_known_args()
-    arguments.create, arguments.case = create, arguments.case or list(SCHEDULES)
+    arguments.create, arguments.case = create, arguments.case or list(CASES)
     if arguments.outer_steps < 2 or (create and "lora" not in arguments.case):
         parser.error("--outer-steps must be at least 2, and only lora takes options of job create")
-    for case, option, path in (("lora", "--data", arguments.data), ("scratch", "--text", arguments.text)):
-        if case in arguments.case and (path is None or not path.exists()):
+    for case in arguments.case:
+        option, path = ("--text", arguments.text) if case == "scratch" else ("--data", arguments.data)
+        if path is None or not path.exists():
             parser.error(f"{case} has no data; pass {option}, set {VARIABLE}, or choose another --case")
     return arguments
 
@@ -323,24 +424,17 @@ def main() -> None:
     arguments = parse_arguments()
     allocator.retain_freed_memory()
     report = Report(arguments.json, arguments.seed)
-    links = [link._replace(nat=host >= COUNT - arguments.nat) for host, link in enumerate(TRAINERS)]
-    if not arguments.others:
+    if not arguments.others and arguments.case != ["homes"]:
         report.details["absent"]["hivemind"] = "pass an interpreter that has it with --others"
+    if arguments.case != ["scratch"]:
+        locate(arguments.model, note)
+        os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
     with workspace.locked(arguments.json) as root:
         for case in arguments.case:
             report.case, folder = case, root / case
             folder.mkdir()
-            with SlowLinks([*links, VALIDATOR, SERVER]) as network:
-                if case == "lora":
-                    locate(arguments.model, note)
-                    os.environ["HF_HUB_OFFLINE"] = "1"  # the namespaces cannot reach the hub
-                with network.joined(COUNT + 1):
-                    trained = run_until_interrupted(run_job(network, folder, arguments, report))
-                for number in (signal.SIGINT, signal.SIGTERM):  # the closed event loop leaves them without effect
-                    signal.signal(number, signal.default_int_handler)
-                compare(folder, trained, arguments.baseline_lr, report)
-                if arguments.others:
-                    run_hivemind(network, arguments.others, trained, report)
+            run_case = run_homes if case == "homes" else run_unequal_links
+            run_case(folder, arguments, report)
     for row in sorted(report.rows, key=lambda row: (row["case"], row["metric"])):
         print(f"{row['case']:<8} {row['metric']:<15} {row['contender']:<12} {row['median']:>10.4g} {row['unit']}")
     for contender, reason in report.details["absent"].items():
