@@ -39,7 +39,13 @@ from hydra_node.events import Busy, Listener, Notice, Plan, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import catch_up_seconds, check_ceilings, shortest_window
+from hydra_node.protocol.jobs.estimate import (
+    RELAYED_SHARE,
+    catch_up_seconds,
+    check_ceilings,
+    relay_seconds,
+    shortest_window,
+)
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
@@ -393,6 +399,12 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
         "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
     }
+    if links.kind == "home" and spec.min_trainers > 1:
+        all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, relayed_share=1.0)))
+        lines["relay"] = (
+            f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
+            f"if no trainers can connect directly, one relay needs {all_relayed} for them"
+        )
     if check.frozen_batch_norms:
         lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
     if spec.browser_wait:

@@ -43,6 +43,7 @@ PEER_TTL = 3600.0
 SAVE_INTERVAL = 30.0
 DIAGNOSIS_INTERVAL = 30.0
 MAX_RELAY_CANDIDATES = 32
+RELAY_SPEED = 2e6  # bytes per second that a peer relays for others, by default
 _PORT_FILE = "port.json"
 _PORT_TRIES = 20
 _RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
@@ -59,7 +60,7 @@ class PeerOptions:
     """
 
     advertise: str | None = None
-    relay_limit: float = 2e6
+    relay_limit: float = RELAY_SPEED
     client_mode: bool = False
 
 

@@ -3,14 +3,17 @@
 import math
 from typing import NamedTuple
 
+from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.compute.spec import SgdSpec, TrainingSpec, vector_format
+from hydra_node.p2p.node.peer import RELAY_SPEED
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock, max_segment_steps, segment_steps
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
+RELAYED_SHARE = 0.3  # of the traffic between homes: hole punching fails for about so many pairs in the IPFS network
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
@@ -27,7 +30,7 @@ class Estimate(NamedTuple):
 
     Attributes:
         lan_seconds: Duration at LAN_SPEED, without settlement.
-        slow_link_seconds: Duration at the spec's `min_link_speed`.
+        slow_link_seconds: Duration at the spec's `min_link_speed`, with one relay for trainers that need it.
         download_bytes: Initial weights and data.
         upload_bytes: The all-reduce, and the results that validators fetch.
         disk_bytes: Peak disk use.
@@ -52,13 +55,21 @@ def estimate(
     # Trainers wait for validators that fall behind.
     auditing = audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators))
     compute = max(spec.steps * step_seconds(spec, samples_per_s, trainers), auditing)
+    transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec)) + input_bytes / spec.min_link_speed
     return Estimate(
         lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
-        slow_link_seconds=math.ceil(compute + traffic / spec.min_link_speed + spec.steps * LATENCY_SECONDS),
+        slow_link_seconds=math.ceil(compute + transfers + spec.steps * LATENCY_SECONDS),
         download_bytes=input_bytes,
         upload_bytes=math.ceil(upload),
         disk_bytes=trainer_disk_bytes(spec, input_bytes),
     )
+
+
+def relay_seconds(spec: TrainingSpec, relayed_share: float = RELAYED_SHARE) -> float:
+    """Return how long a single relay, which all trainers share, takes to carry this part of one all-reduce."""
+    swarm_bytes = 2 * (spec.min_trainers - 1) * vector_format(spec).width
+    # A sponsor who promises faster links has faster relays too, or needs none.
+    return relayed_share * swarm_bytes / (RELAY_SPEED * max(1, spec.min_link_speed / HOME_LINK_SPEED))
 
 
 def checkpoint_bytes(spec: TrainingSpec) -> int:

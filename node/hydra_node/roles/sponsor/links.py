@@ -12,7 +12,7 @@ from hydra_node.compute.spec import (
     make,
     vector_format,
 )
-from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS
+from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS, relay_seconds
 
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
 MIN_OUTER_STEPS = 20  # fewer cost too much accuracy
@@ -54,8 +54,9 @@ class Links(NamedTuple):
 
 
 def exchange_seconds(spec: TrainingSpec) -> float:
-    """Return the duration of one all-reduce on the job's slowest links."""
-    return LATENCY_SECONDS + 2 * vector_format(spec).width / spec.min_link_speed
+    """Return the duration of one all-reduce on the job's slowest links, or on its relay if that is slower."""
+    uplink_seconds = 2 * vector_format(spec).width / spec.min_link_speed
+    return LATENCY_SECONDS + max(uplink_seconds, relay_seconds(spec))
 
 
 def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:

@@ -17,7 +17,9 @@ TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
 AUDIT_RATE = 0.05  # unless the sponsor chooses one
 DEFAULT_MEMORY = 8.0  # GB, as in most laptops
+DEFAULT_TRAINERS = 2
 MIN_STEPS = 50
+MIN_STEPS_OF_LARGER_BATCH = 2 * MIN_STEPS
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
 BROWSER_BATCH = 256  # a smaller one leaves phones no samples that are worth a round trip
@@ -69,7 +71,7 @@ class TrainingOptions:
     memory: float = DEFAULT_MEMORY
     image_size: int | None = None
     validation_split: float | None = None
-    min_trainers: int = 2
+    min_trainers: int = DEFAULT_TRAINERS
     seed: int = 1
     browsers: bool = False
 
@@ -215,6 +217,7 @@ def schedule(
     epochs = options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
     total = train * epochs
     if not options.batch and not options.steps:
+        batch = max(batch, _batch_for_trainers(options.min_trainers, defaults, total))
         affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
         while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
             batch *= 2
@@ -269,6 +272,16 @@ def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> Trainin
     if changed.inner_steps != spec.inner_steps:
         raise InvalidRequestError("the number of local steps cannot be set directly", remedy="pass --local-steps")
     return changed
+
+
+def _batch_for_trainers(trainers: int, defaults: Defaults, samples: float) -> int:
+    """Return the batch that keeps this many trainers efficient, as far as a job of so many `samples` allows.
+
+    A handful of samples takes almost as long as a dozen, because of padding and the cost of reading the weights. If
+    more trainers only divided the same batch, each would add less than the one before.
+    """
+    efficient = trainers * defaults.batch // DEFAULT_TRAINERS
+    return min(efficient, MAX_DEFAULT_BATCH, int(samples / MIN_STEPS_OF_LARGER_BATCH))
 
 
 def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:

@@ -12,7 +12,13 @@ from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.roles.sponsor.links import MIN_OUTER_STEPS, Links, exchange_seconds
-from hydra_node.roles.sponsor.options import InvalidRequestError, apply_overrides
+from hydra_node.roles.sponsor.options import (
+    FROM_SCRATCH,
+    InvalidRequestError,
+    TrainingOptions,
+    apply_overrides,
+    schedule,
+)
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 
@@ -35,6 +41,28 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
     terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
     assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
+
+
+def test_a_large_swarm_takes_more_local_steps_because_it_shares_a_relay() -> None:
+    few, many = (SPEC.replace(min_trainers=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
+    assert chosen(Links("home"), 20, many).inner_steps > 3 * chosen(Links("home"), 20, few).inner_steps
+    terms = TrainingTerms(1, 10**9, SPEC.steps, 1)
+    assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
+
+
+@pytest.mark.parametrize(
+    ("choices", "rows", "batch"),
+    [
+        ({"min_trainers": 1}, 9600, 64),
+        ({"min_trainers": 6}, 9600, 192),
+        ({"min_trainers": 6}, 960, 96),
+        ({"min_trainers": 6, "batch": 48}, 9600, 48),
+    ],
+)
+def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, rows: int, batch: int) -> None:
+    fields = schedule(TrainingOptions(**choices), FROM_SCRATCH, rows, validation=0, parameters=1000)
+    assert fields["global_batch"] == batch
+    assert fields["steps"] * batch == FROM_SCRATCH.epochs * rows
 
 
 def test_throughput_includes_the_inner_optimizer() -> None:
