@@ -169,6 +169,14 @@ def is_loopback(host: str) -> bool:
     return host == "localhost" if is_name(host) else ip_address(host).is_loopback
 
 
+def is_routable(text: str) -> bool:
+    """Return whether untrusted text is an IP address that a peer on another machine can have.
+
+    Loopback and link-local addresses lead to services that trust their callers, such as a cloud's metadata server.
+    """
+    return is_unicast_ip(text) and not (ip_address(text).is_loopback or ip_address(text).is_link_local)
+
+
 @lru_cache(maxsize=4096)
 def is_public(text: str) -> bool:
     """Return whether untrusted text is the IP address of a host on the internet."""

@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from harness.homes import Home, Homes, Public
+from harness.networks import ip
 from hydra_node.client.diagnosis import check_network
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.identity import Identity
@@ -96,6 +97,23 @@ def test_mapping_is_renewed_and_then_removed(monkeypatch: pytest.MonkeyPatch) ->
         assert forwarded(network, 1) == 0
 
 
+def test_another_port_is_mapped_if_a_second_machine_in_the_home_has_taken_it() -> None:
+    with internet(Public(), Home(upnp=True)) as (network, (server, home)):
+        with network.joined(1):
+            ip("address", "add", "192.168.1.3/24", "dev", "net0")
+            ip("route", "add", "192.168.1.1", "dev", "net0", "src", "192.168.1.3")
+            taken = port_mapping.PortMapping(4001)
+            home.run(taken.renew())
+            assert taken.external_port == 4001, taken.failure
+            print(network.on_router(1,"nft list ruleset | grep dnat"))
+            ip("route", "delete", "192.168.1.1")
+        server.start()
+        home.start(server.address, port=4001)
+        home.settle()
+        print(network.on_router(1,"nft list ruleset | grep dnat"))
+        assert home.node.reachability.confirmed[0].port != 4001
+
+
 def test_first_node_maps_the_port_that_it_announces() -> None:
     with internet(Home(upnp=True), Home()) as (network, (first, second)):
         first.start(advertise=network.address(0))
@@ -123,6 +141,8 @@ def test_stranger_cannot_direct_a_peer_into_its_own_network() -> None:
         def ask(protocol: str, request: object) -> None:
             stranger.run(stranger.node.request(victim.node.peer_id, protocol, msgspec.msgpack.encode(request)))
 
+        claimed = victim.run(victim.node.resolve(stranger.node.peer_id))
+        assert claimed and all(address.host != "127.0.0.1" for address in claimed)
         with private:
             for host in ("127.0.0.1", "::1", "::ffff:7f00:1", victim.address.host, network.address6(2)):
                 ask(REVERSE_PROTOCOL, [[(host, 8080)]])

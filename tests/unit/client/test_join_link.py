@@ -16,7 +16,7 @@ PEER = "/ip4/203.0.113.7/tcp/4001/p2p/12D3KooWMoKXJoSKsJkdcU5FhkfXdvK1QdvswF2QW9
 ORIGIN = Origin(factory="0x" + "11" * 20, parameters=plan.Parameters("testnet", supply=2**90).values("0x" + "22" * 20))
 ADDRESSES = plan.addresses_of(ORIGIN.factory, ORIGIN.parameters)
 DEPLOYMENT = Deployment(chain_id=1337, block=3, addresses=ADDRESSES, origin=ORIGIN)
-LINK = JoinLink("http://192.168.1.5:8546", DEPLOYMENT, (PEER,))
+LINK = JoinLink("http://192.168.1.5:8546", DEPLOYMENT, (PEER, PEER.replace("ip4/203.0.113.7", "dns/example.org")))
 
 
 def test_round_trip_and_truncation() -> None:

@@ -12,14 +12,14 @@ and less often.
 import asyncio
 import contextlib
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import ip_address, ip_network
 from typing import Annotated
 
 import msgspec
 
-from hydra_node.p2p.address import Endpoint, PeerAddress, is_public, is_unicast_ip
+from hydra_node.p2p.address import Endpoint, PeerAddress, is_public, is_routable
 from hydra_node.p2p.errors import PeerBusyError, PeerError, PeerUnreachableError, UnexpectedFrameError, reason
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.nat.hole_punching import Hole, ipv4_hole, ipv6_hole
@@ -53,11 +53,9 @@ def may_dial(host: str, relay_host: str, own_hosts: Sequence[str]) -> bool:
     A stranger must not reach what this node's firewall protects: the machine, its router and its local network, which
     with IPv6 has public addresses too. Private addresses are acceptable only if the relay is on a private network.
     """
-    if not is_unicast_ip(host):
+    if not is_routable(host):
         return False
     target = ip_address(host)
-    if target.is_loopback or target.is_link_local:
-        return False
     for own in map(ip_address, own_hosts):
         if target in ip_network((own, _HOME_PREFIX_BITS[own.version]), strict=False):
             return False
@@ -78,7 +76,7 @@ class Upgrader:
 
     async def lead(self, connection: Connection) -> None:
         """Try to upgrade a relayed connection that this node has dialed, until it is direct or closed."""
-        ways = {
+        ways: dict[str, Callable[[Connection], Awaitable[None]]] = {
             "open port": self._reverse,
             "IPv6": partial(self._punch, ipv6=True),
             "IPv4": partial(self._punch, ipv6=False),

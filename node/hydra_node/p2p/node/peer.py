@@ -10,7 +10,7 @@ from typing import Self
 
 import msgspec
 
-from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public, is_routable
 from hydra_node.p2p.dht.messages import node_id_of
 from hydra_node.p2p.dht.records import PEER_PREFIX
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
@@ -255,9 +255,15 @@ class PeerNode:
             # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
             with contextlib.suppress(MalformedFrameError):
                 found += parse_addresses(decode_body(list[str], record.value))
+        if self._is_on_internet():
+            found = [address for address in found if is_routable(address.host)]
         own = [address for address in found if address.peer_id == peer_id and not is_name(address.host)][:MAX_ADDRESSES]
         self._peerstore.add(reversed(own))
         return own
+
+    def _is_on_internet(self) -> bool:
+        hosts = [*(contact.host for contact in self.dht.contacts), *map(self.remote_host, self.peers)]
+        return any(map(is_public, hosts))
 
     async def _bind(self, stack: contextlib.AsyncExitStack, host: str, port: int) -> None:
         """Bind TCP and UDP to the same port and publish the addresses in the DHT.
@@ -374,9 +380,8 @@ class PeerNode:
 
     async def _connect(self, peer_id: PeerId) -> Connection:
         """Dial the addresses in the peer store, then those found in the DHT."""
-        on_internet = any(is_public(contact.host) for contact in self.dht.contacts)
         known = self._peerstore.get(peer_id)
-        if on_internet and known and not any(is_public(address.host) for address in known):
+        if self._is_on_internet() and known and not any(is_public(address.host) for address in known):
             await self.resolve(peer_id)  # unless the peer is in the same home, those addresses would only time out
             known = self._peerstore.get(peer_id)
         failure: PeerUnreachableError | None = None

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_routable
 from hydra_node.p2p.backoff import Backoff
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
@@ -214,7 +214,8 @@ class Transport:
             self._connections[peer_id].move_to(tls)
         else:
             self._establish(tls, peer_id, nonce, dialed=None)
-        self._peerstore.update(addresses)
+        on_this_machine = bool(tls.host) and is_loopback(tls.host)
+        self._peerstore.update([address for address in addresses if on_this_machine or is_routable(address.host)])
 
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
         if peer_id == self._identity.peer_id:

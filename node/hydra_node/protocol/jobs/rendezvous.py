@@ -90,6 +90,7 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
     last_warning = ""
     while True:
         await node.dht.wait_first_attempt()
+        isolated = not (node.dht.contacts or node.peers)  # peers behind NAT are not contacts
         warning = ""
         try:
             announced = await asyncio.to_thread(announced_peers, client)
@@ -99,7 +100,7 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
             found = [address for address in announced if _is_dialable(node, address)]
             # Sample randomly, so that flooding the list with Sybils cannot eclipse honest peers for long.
             node.set_extra_bootstrap(random.sample(found, min(MAX_BOOTSTRAP_PEERS, len(found))))
-            if not found and not node.dht.contacts:
+            if not found and isolated:
                 warning = "no peers are known or announced on chain; waiting for the first one"
         if warning and warning != last_warning:
             log.warning("%s", warning)
