@@ -1,7 +1,6 @@
 """DHT over real UDP sockets, with dead, late and malicious nodes."""
 
 import asyncio
-import signal
 import socket
 import time
 from contextlib import AsyncExitStack
@@ -51,7 +50,7 @@ async def test_eight_nodes_find_each_others_records_with_one_killed() -> None:
         await joined(*nodes, others=7)
         for node in nodes:
             await node.dht.publish(f"name/{node.peer_id}", node.peer_id.encode(), 600)
-        process.send_signal(signal.SIGKILL)
+        process.kill()
         await process.wait()
         for asking in nodes:
             for asked in nodes:

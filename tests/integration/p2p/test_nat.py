@@ -105,12 +105,10 @@ def test_another_port_is_mapped_if_a_second_machine_in_the_home_has_taken_it() -
             taken = port_mapping.PortMapping(4001)
             home.run(taken.renew())
             assert taken.external_port == 4001, taken.failure
-            print(network.on_router(1,"nft list ruleset | grep dnat"))
-            ip("route", "delete", "192.168.1.1")
+            ip("address", "delete", "192.168.1.3/24", "dev", "net0")
         server.start()
         home.start(server.address, port=4001)
         home.settle()
-        print(network.on_router(1,"nft list ruleset | grep dnat"))
         assert home.node.reachability.confirmed[0].port != 4001
 
 

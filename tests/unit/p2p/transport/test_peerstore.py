@@ -84,4 +84,4 @@ def test_new_port_replaces_old_ports_of_the_same_host() -> None:
 
 def test_failed_save_only_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     save_state(Path("/proc/port.json"), 4001)
-    assert "cannot save /proc/port.json" in caplog.text
+    assert f"cannot save {Path('/proc/port.json')}" in caplog.text
