@@ -36,10 +36,11 @@ CLUSTER := $(VENV)/.cluster
 NODE := node_modules/.installed
 BROWNIE := .venv-contracts/.installed
 SLITHER := .venv-slither/.installed
+WINE := build/windows/.installed
 OTHERS := .venv-others/.installed
 
 .PHONY: help demo demo-finetune test install lint verify test-attacks test-phones test-testnet chaos generate docs bench \
-	release clean _python _contracts _smoke _slow _schedules
+	test-windows release clean _python _contracts _smoke _slow _schedules
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -87,6 +88,11 @@ test-phones: $(NODE) ## emulated phones give photos and train a paid job through
 
 test-testnet: $(NODE) ## a campaign and a job under the testnet profile, behind a faulty endpoint (SEED=n SEEDS=count)
 	HYDRA_SEEDS=$(SEEDS) $(PYTEST) -n $(WORKERS) --maxschedchunk 1 -rfEP tests/faults/testnet
+
+test-windows: $(WINE) ## under Wine: the unit tests, and a Windows trainer, contributor and sponsor in paid jobs
+	HYDRA_SEED=$(SEED) build/windows/python -m pytest --hypothesis-seed=$(SEED) $(PARALLEL) \
+		-m "not slow and not stress" tests/unit --ignore tests/unit/validator
+	$(PYTEST) tests/windows
 
 chaos: $(NODE) ## the demo under injected faults (SEED=n MINUTES=60)
 	HYDRA_MINUTES=$(MINUTES) $(PYTEST) -s -m stress tests/faults/demo/test_economy.py
@@ -155,6 +161,10 @@ $(NODE): $(DEV) package.json package-lock.json
 $(BROWNIE): | $(PY)
 	$(PYTHON) -m venv $(@D)
 	BROWNIE_NOCOMPILE=1 $(@D)/bin/python $(PIP_INSTALL) --no-binary eth-brownie eth-brownie==1.22.2
+	@touch $@
+
+$(WINE): $(DEV) scripts/wine.sh
+	scripts/wine.sh
 	@touch $@
 
 $(SLITHER): | $(PY)

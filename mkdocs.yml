@@ -49,6 +49,7 @@ nav:
       - tutorials/walkthrough.md
   - How-to guides:
       - how-to/install.md
+      - how-to/windows-and-macos.md
       - how-to/contribute-data.md
       - how-to/volunteer.md
       - how-to/run-a-trainer.md

@@ -39,7 +39,8 @@ export WINEDLLOVERRIDES='ucrtbase,msvcp140,vcruntime140,vcruntime140_1=n,b;mscor
 export KMP_AFFINITY=disabled  # torch's OpenMP would ask for the NUMA layout, which Wine 8 cannot tell
 unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
 # Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.
-{ : | wine "$@" 2>&1 >&3 3>&- | cat >&2; } 3>&1 | cat
+# Nothing waits for the end of standard error, which Wine passes on even to processes in the background.
+: | wine "$@" 2> >(cat >&2) | cat
 END
 chmod +x "$folder/wine"
 "$folder/wine" winecfg -v win10

@@ -33,3 +33,29 @@ jobs:
         with:
           name: test-reports
           path: build/junit
+
+  # Trainers, contributors and sponsors. Validators and the contracts' tools are tested only on Linux.
+  desktop:
+    strategy:
+      fail-fast: false
+      matrix:
+        system: [windows-latest, macos-latest]
+        python: ["3.11", "3.13"]
+    runs-on: ${{ matrix.system }}
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: astral-sh/setup-uv@v6
+        with:
+          python-version: ${{ matrix.python }}
+          activate-environment: true
+      - name: Install the base
+        run: uv pip install --constraints requirements.lock --editable .
+      - name: Check that it computes the same bits as every other machine
+        run: python -c "from hydra_node.compute.exact import self_test; self_test.check()"
+      - name: Install the extras and pytest
+        run: uv pip install --constraints requirements.lock --editable ".[sponsor,validator,devnet]" --group unit-tests
+      - name: Run the unit tests
+        run: python -m pytest -n auto --dist loadfile -m "not slow and not stress" tests/unit --ignore tests/unit/validator

@@ -55,11 +55,45 @@ def test_a_stranger_with_a_reused_pid_is_left_alone(tmp_path: Path) -> None:
 def test_processes_that_ignore_sigterm_are_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, then: str) -> None:
     monkeypatch.setattr(supervisor, "STOP_SECONDS", 0.3)
     deaf = "signal.signal(signal.SIGTERM, signal.SIG_IGN)"
-    child = start(tmp_path, f"{deaf}; say(pid=subprocess.Popen(['sleep', '600'], process_group=0).pid); {then}")
+    sleeper = python_command("-S", "-c", "import time; time.sleep(600)")
+    child = start(tmp_path, f"{deaf}; say(pid=subprocess.Popen({sleeper}, process_group=0).pid); {then}")
     descendant = child.wait_for_event("hello", SECONDS)["pid"]
-    assert alive(descendant)
+    assert alive(descendant) or (sys.platform == "win32" and not then)  # there, it ends with its parent
     child.stop()
-    assert not alive(descendant) and not alive(child.process.pid)
+    assert not alive(child.process.pid)
+    assert supervisor.poll(lambda: not alive(descendant), SECONDS if sys.platform == "win32" else 0)
+
+
+def test_a_stopped_process_can_clean_up(tmp_path: Path) -> None:
+    code = """
+from hydra_node.system.processes import on_stop_request
+on_stop_request(lambda *_: sys.exit(7))
+say(pid=os.getpid())
+while True: time.sleep(0.1)
+"""
+    child = supervisor.start("it", python_command("-c", PRELUDE + code), tmp_path / "log")
+    assert child.wait_for_event("hello", SECONDS)["pid"] == child.identity.pid  # not that of a launcher
+    child.stop()
+    assert child.process.returncode == 7
+
+
+def test_only_a_background_process_outlives_its_killed_starter(tmp_path: Path) -> None:
+    code = """
+from hydra_node.system.processes import python_command, spawn
+tie = f"from hydra_node.system.processes import end_with_parent; end_with_parent({os.getpid()})"
+sleep = "import time; print(flush=True); time.sleep(600)"
+tied = spawn(python_command("-c", f"{tie}; {sleep}"), stdout=subprocess.PIPE)
+tied.stdout.readline()
+say(tied=tied.pid, free=spawn(python_command("-c", sleep), outlives=True).pid)
+time.sleep(600)
+"""
+    starter = supervisor.start("the starter", python_command("-c", PRELUDE + code), tmp_path / "log")
+    pids = starter.wait_for_event("hello", SECONDS)
+    starter.process.kill()
+    starter.process.wait(SECONDS)
+    assert supervisor.poll(lambda: not alive(pids["tied"]), SECONDS)
+    assert alive(pids["free"])
+    psutil.Process(pids["free"]).kill()
 
 
 def test_a_secret_arrives_on_standard_input_and_the_log_is_private(tmp_path: Path) -> None:

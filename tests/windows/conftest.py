@@ -1,0 +1,101 @@
+"""A devnet on Linux, and users who join it from Windows. `make test-windows` builds their Python and runs these."""
+
+import json
+import os
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path, PureWindowsPath
+from typing import IO
+
+import pytest
+
+from tests.support.commands import PASSWORD, Event, run_in
+from tests.support.paths import ROOT
+
+WINE = ROOT / "build" / "windows"
+# As the Task Manager does it: only the process itself is killed, so its children must end by themselves.
+KILL = """
+import sys, pathlib, psutil
+from hydra_node.client.registry import processes
+for record in processes(pathlib.Path(sys.argv[1])).values():
+    process = psutil.Process(record.pid)
+    children = process.children(recursive=True)
+    process.kill()
+    _, alive = psutil.wait_procs([process, *children], timeout=30)
+    assert not alive, alive
+"""
+
+
+def on_windows(path: Path | str) -> str:
+    return str(PureWindowsPath("Z:", path))
+
+
+@dataclass
+class WindowsUser:
+    """Runs `hydra-node` under Wine. Its errors appear in the test's report."""
+
+    python: Path
+    home: Path
+
+    def run(self, *arguments: str) -> list[Event]:
+        """Run a command, which must succeed, and return its events."""
+        with self._start(*arguments) as process:
+            output, _ = process.communicate()
+        assert process.returncode == 0, output
+        return [json.loads(line) for line in output.splitlines()]
+
+    @contextmanager
+    def killed_after(self, *arguments: str) -> Iterator[IO[str] | None]:
+        """Start a command, yield its output, and kill it."""
+        with self._start(*arguments) as process:
+            try:
+                yield process.stdout
+            finally:
+                self.kill()
+
+    def kill(self) -> None:
+        """Kill every process that uses the wallet's node, and check that nothing is left of them."""
+        subprocess.run([self.python, "-c", KILL, on_windows(self.home / "nodes" / "me")], check=True)
+
+    @contextmanager
+    def _start(self, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+        environment = {**os.environ, "HYDRA_HOME": on_windows(self.home), "HYDRA_PASSWORD": PASSWORD}
+        command = [str(self.python), "-m", "hydra_node", *arguments, "--json"]
+        with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, encoding="utf-8") as process:
+            try:
+                yield process
+            finally:
+                process.kill()  # or a test that has timed out would wait here
+
+
+@pytest.fixture
+def linux(tmp_path: Path) -> Iterator[Path]:
+    """The home of a devnet with a validator, a trainer and a funded wallet."""
+    if not WINE.exists():
+        pytest.skip("there is no Windows Python; run: make test-windows")
+    home = tmp_path / "linux"
+    try:
+        up = run_in(home, "devnet", "up", "--port", "0", "--trainers", "1", "--share", "127.0.0.1", timeout=300)
+        assert up.returncode == 0, up.stderr
+        yield home
+    finally:
+        run_in(home, "node", "stop")
+        run_in(home, "devnet", "down")
+
+
+@pytest.fixture
+def join(linux: Path, tmp_path: Path) -> Iterator[Callable[[str], WindowsUser]]:
+    """Makes a funded user with one of the Pythons of scripts/wine.sh."""
+    users: list[WindowsUser] = []
+
+    def join(python: str) -> WindowsUser:
+        user = WindowsUser(WINE / python, tmp_path / f"Zoë 李 {len(users)}")  # outside any one legacy code page
+        users.append(user)
+        user.run("join", run_in(linux, "invite").stdout.strip(), "--yes")
+        return user
+
+    yield join
+    for user in users:
+        user.kill()

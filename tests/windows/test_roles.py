@@ -1,0 +1,65 @@
+"""Each role on Windows, with a validator and another trainer on Linux."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from safetensors.numpy import load_file
+
+from hydra_node.chain.wallet.keystore import WalletStore
+from tests.support.commands import Event, client_of, run_in, save, until
+from tests.windows.conftest import WindowsUser, on_windows
+
+pytestmark = pytest.mark.timeout(1500)
+
+Join = Callable[[str], WindowsUser]
+JOB = ("job", "create", "--model", "cnn", "--scale", "16", "--reward", "400", "--no-wait", "--yes")
+
+
+def total(events: list[Event], kind: str, field: str) -> int:
+    return sum(int(event[field]) for event in events if event["event"] == kind)
+
+
+def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_path: Path) -> None:
+    trainer = join("python-base")
+    trainer.run("doctor")  # compiles the kernels
+    data = save(tmp_path / "digits.npz", 0, 400)
+    created = run_in(linux, *JOB, "--data", data, "--steps", "100", "--min-trainers", "2", timeout=300)
+    assert created.returncode == 0, created.stderr
+
+    train = ("stake-and-train", "--stake", "400", "--on-battery", "--yes")
+    with trainer.killed_after(*train) as output:
+        before: list[Event] = []
+        while total(before, "step", "share") == 0:
+            before += until(output, "step")
+    token = client_of(linux, "me").token
+    address = WalletStore(trainer.home / "keystore").require("me").address
+    funds = token.balance_of(address)
+    after = trainer.run(*train)
+
+    assert total(after, "step", "share") > 0
+    assert token.balance_of(address) - funds >= total(after, "claimed", "amount_wei") > 0
+
+
+def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path) -> None:
+    sponsor = join("python")
+    data = on_windows(save(tmp_path / "digits.npz", 0, 400))
+    sponsor.run(*JOB, "--data", data, "--steps", "20", "--min-trainers", "1")  # a background node serves the data
+    sponsor.run("job", "wait", "1")
+    sponsor.run("job", "verify", "1")
+    sponsor.run("job", "export", "1", "--out", on_windows(sponsor.home / "model"))
+    sponsor.run("node", "stop")
+    assert load_file(sponsor.home / "model" / "model.safetensors")
+
+
+def test_a_contributor_is_paid(linux: Path, join: Join, tmp_path: Path) -> None:
+    contributor = join("python-base")
+    campaign = ("campaign", "create", "--title", "手書きの数字", "--reward", "100", "--no-wait", "--yes")
+    phases = ("--commit-seconds", "90", "--reveal-seconds", "30")
+    created = run_in(linux, *campaign, *phases, "--reference", save(tmp_path / "reference.npz", 0, 400), timeout=300)
+    assert created.returncode == 0, created.stderr
+
+    file = on_windows(save(contributor.home / "digits.npz", 400, 500))
+    events = contributor.run("data", "submit", "--campaign", "1", "--file", file, "--wait", "--yes")
+    assert total(events, "scored", "accepted") > 50
+    assert total(events, "claimed", "amount_wei") > 0
