@@ -146,7 +146,7 @@ def drop_stale_build() -> None:
     """Delete brownie's build if it refers to a source that no longer exists, on which brownie would crash."""
     build = ROOT / "build" / "brownie"
     for artifact in build.glob("contracts/*.json"):
-        if not (ROOT / json.loads(artifact.read_text())["sourcePath"]).exists():
+        if not (ROOT / json.loads(artifact.read_text(encoding="utf-8"))["sourcePath"]).exists():
             shutil.rmtree(build)
             return
 

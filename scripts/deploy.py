@@ -52,7 +52,7 @@ def default_path() -> Path:
 def read_record(path: Path) -> dict[str, Any]:
     """Read a deployment file, and check that this checkout's code creates its addresses. Raises `HydraError`."""
     try:
-        record: dict[str, Any] = json.loads(path.read_text())
+        record: dict[str, Any] = json.loads(path.read_text(encoding="utf-8"))
         chain_id, addresses, origin = record["chain_id"], record["addresses"], record["origin"]
         expected = plan.addresses_of(origin["factory"], plan.parse_values(origin["parameters"]))
     except FileNotFoundError:
@@ -117,14 +117,14 @@ def deployer() -> Any:
     keystore = os.environ.get("HYDRA_KEYSTORE")
     if keystore is None:
         return accounts[0]
-    password = Path(os.environ["HYDRA_PASSWORD_FILE"]).read_text().rstrip("\n")
+    password = Path(os.environ["HYDRA_PASSWORD_FILE"]).read_text(encoding="utf-8").rstrip("\n")
     return accounts.load(keystore, password=password)
 
 
 def main(parameters: str | None = None, deployment: str | None = None) -> None:
     """Entry point of `brownie run`."""
     path = Path(deployment) if deployment else default_path()
-    contracts = deploy(deployer(), json.loads(Path(parameters).read_text()) if parameters else {}, path)
+    contracts = deploy(deployer(), json.loads(Path(parameters).read_text(encoding="utf-8")) if parameters else {}, path)
     print(f"deployment file {path}")
     for name, contract in contracts.items():
         print(f"{name:20} {contract.address}")

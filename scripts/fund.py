@@ -43,7 +43,7 @@ def from_wei(wei: int) -> str:
 def read_recipients(path: Path) -> dict[str, dict[str, int]]:
     """Read the target balances in wei, by checksummed address. Raises `DeploymentError`."""
     try:
-        listed = json.loads(path.read_text())
+        listed = json.loads(path.read_text(encoding="utf-8"))
     except (OSError, ValueError) as error:
         raise DeploymentError(f"the recipients cannot be read from {path}: {error}") from None
     wanted: dict[str, dict[str, int]] = {}

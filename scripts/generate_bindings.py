@@ -83,7 +83,7 @@ Param = dict[str, Any]  # one input, output or struct component
 def main() -> int:
     """Write the modules, or with --check report those that are out of date."""
     wanted = render_all()
-    present = {path.name: path.read_text() for path in BINDINGS.glob("*.py")}
+    present = {path.name: path.read_text(encoding="utf-8") for path in BINDINGS.glob("*.py")}
     stale = sorted(name for name in wanted.keys() | present.keys() if wanted.get(name) != present.get(name))
     if "--check" in sys.argv[1:]:
         for name in stale:

@@ -9,7 +9,6 @@ Example:
 import asyncio
 import contextlib
 import os
-import shutil
 from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -30,6 +29,7 @@ from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import read_api_address
+from hydra_node.system import filesystem
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
@@ -131,7 +131,7 @@ class Cluster(Supervisor):
         async with contextlib.AsyncExitStack() as stack:
             if cleanup:
                 for name in workers:
-                    stack.callback(shutil.rmtree, self.folder / name, ignore_errors=True)
+                    stack.callback(filesystem.discard, self.folder / name)
             await stack.enter_async_context(self.running())
             bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
             await self.spawn(bootstrap, NODE, "node", "start", "--foreground", "--locked")

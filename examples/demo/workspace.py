@@ -3,7 +3,6 @@
 Each run deletes the previous run's files, so a directory without the marker is never touched.
 """
 
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 from filelock import FileLock, Timeout
 
 from hydra_node.errors import HydraError
+from hydra_node.system import filesystem
 
 MARKER = ".made-by-hydra-demo"
 
@@ -53,7 +53,5 @@ def locked(report: Path) -> Iterator[Path]:
 def _clear(folder: Path) -> None:
     """Delete everything in a locked workspace except the marker."""
     for path in folder.iterdir():
-        if path.is_dir() and not path.is_symlink():
-            shutil.rmtree(path)
-        elif path.name != MARKER:
-            path.unlink()
+        if path.name != MARKER:
+            filesystem.remove(path)

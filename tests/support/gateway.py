@@ -37,11 +37,11 @@ class GatewayProcess:
         return f"http://{HOST}:{self.port}/"
 
     def events(self, kind: str) -> list[dict[str, Any]]:
-        lines = (self.world.folder / self.name / "events.jsonl").read_text().splitlines()
+        lines = (self.world.folder / self.name / "events.jsonl").read_text(encoding="utf-8").splitlines()
         return [event for line in lines if line.endswith("}") and (event := json.loads(line))["event"] == kind]
 
     def errors(self) -> str:
-        return (self.world.folder / self.name / "errors.txt").read_text()[-3000:]
+        return (self.world.folder / self.name / "errors.txt").read_text(encoding="utf-8")[-3000:]
 
     def start(self) -> None:
         """Start the process and wait until it serves."""

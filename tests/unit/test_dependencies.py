@@ -36,7 +36,7 @@ def imported(source: str) -> set[str]:
 
 def declared_for(*extras: str) -> set[str]:
     """Return the distributions that pyproject.toml lists for some extras, or without any for the base installation."""
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     lists = [project["optional-dependencies"][extra] for extra in extras] or [project["dependencies"]]
     return {canonical(Requirement(text).name) for requirements in lists for text in requirements}
 
@@ -66,7 +66,7 @@ def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:
 
 
 def test_every_installed_dependency_has_its_locked_version() -> None:
-    lines = (ROOT / "requirements.lock").read_text().splitlines()
+    lines = (ROOT / "requirements.lock").read_text(encoding="utf-8").splitlines()
     locked = {pin.name: pin.specifier for pin in (Requirement(line) for line in lines if not line.startswith("#"))}
     installed: dict[str, str] = {}
     installed_for("hydra-node", {"dev"}, installed)

@@ -24,6 +24,7 @@ from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.peerstore import PEERSTORE_FILE, read_addresses
+from hydra_node.system import filesystem
 
 API_FILE = "api"
 """Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
@@ -162,13 +163,13 @@ def lock_directory(directory: Path, *, label: str) -> Iterator[None]:
 @contextlib.contextmanager
 def _published(path: Path, text: str) -> Iterator[None]:
     """Write an owner-only file for local clients and remove it on exit. A crash leaves a stale file."""
-    path.unlink(missing_ok=True)
+    filesystem.remove(path)
     with os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="ascii") as file:
         file.write(text)
     try:
         yield
     finally:
-        path.unlink(missing_ok=True)
+        filesystem.remove(path)
 
 
 def read_api_address(directory: Path) -> str:

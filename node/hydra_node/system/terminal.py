@@ -4,7 +4,7 @@ import codecs
 import io
 import os
 import re
-import shlex
+import shlex  # noqa: TID251  the only place that may assume a POSIX shell
 import sys
 from collections.abc import Iterable
 from pathlib import Path

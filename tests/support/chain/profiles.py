@@ -9,5 +9,5 @@ from hydra_node.chain.bindings.structs import Limits
 
 def limits_of(profile: str) -> Limits:
     """Return what `escrow.limits()` would under a profile."""
-    parameters = json.loads((ARTIFACTS / "plan.json").read_text())["parameters"]
+    parameters = json.loads((ARTIFACTS / "plan.json").read_text(encoding="utf-8"))["parameters"]
     return Limits(*(parameters[field.name][profile] for field in fields(Limits)))

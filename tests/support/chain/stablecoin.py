@@ -38,4 +38,4 @@ def _bytecode(contract: str) -> bytes:
         command = ["node", "node_modules/solc/solc.js", "--bin", "--base-path", ".", "--include-path", "node_modules"]
         subprocess.run([*command, "-o", folder, f"tests/forge/{contract}.sol"], cwd=ROOT, env=environment, check=True)
         [output] = Path(folder).glob(f"*_{contract}.bin")
-        return bytes.fromhex(output.read_text())
+        return bytes.fromhex(output.read_text(encoding="utf-8"))

@@ -22,7 +22,7 @@ class Kubo:
         with socket.create_server(("127.0.0.1", 0)) as probe:
             self.api = f"/ip4/127.0.0.1/tcp/{probe.getsockname()[1]}"
         self.run("init", "--profile", "test")
-        config = json.loads((folder / "config").read_text())
+        config = json.loads((folder / "config").read_text(encoding="utf-8"))
         config["Addresses"] |= {"API": self.api, "Gateway": []}
         config["Routing"] |= {"Type": "none"}
         config["Import"] |= {"UnixFSHAMTDirectorySizeThreshold": "1KiB"}  # to shard small directories too

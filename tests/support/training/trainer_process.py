@@ -66,7 +66,7 @@ async def main(options: dict[str, Any]) -> None:
 
 if __name__ == "__main__":
     try:
-        asyncio.run(main(json.loads(Path(sys.argv[1]).read_text())))
+        asyncio.run(main(json.loads(Path(sys.argv[1]).read_text(encoding="utf-8"))))
     except asyncio.CancelledError:
         sys.exit(130)
     except HydraError as error:

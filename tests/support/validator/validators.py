@@ -136,7 +136,7 @@ class ValidatorProcess:
             self.process = subprocess.Popen(command, stdout=out, stderr=err, env=environment, cwd=ROOT)
 
     def events(self, kind: str = "") -> list[dict[str, Any]]:
-        lines = self.log.read_text().splitlines() if self.log.exists() else []
+        lines = self.log.read_text(encoding="utf-8").splitlines() if self.log.exists() else []
         parsed = [json.loads(line) for line in lines if line.endswith("}")]
         return [event for event in parsed if not kind or event["event"] == kind]
 
@@ -167,7 +167,7 @@ class ValidatorProcess:
             raise
 
     def errors(self) -> str:
-        return (self.world.folder / self.name / "errors.txt").read_text()[-3000:]
+        return (self.world.folder / self.name / "errors.txt").read_text(encoding="utf-8")[-3000:]
 
 
 async def eventually(

@@ -14,7 +14,7 @@ from hydra_node.chain.abi.artifacts import snake
 from tests.support.paths import ROOT
 
 ARTIFACTS = ROOT / "node" / "hydra_node" / "chain" / "artifacts"
-PLAN = json.loads((ARTIFACTS / "plan.json").read_text())
+PLAN = json.loads((ARTIFACTS / "plan.json").read_text(encoding="utf-8"))
 
 
 def node() -> str | None:
@@ -24,7 +24,7 @@ def node() -> str | None:
 
 
 def artifact(name: str) -> Any:
-    return json.loads((ARTIFACTS / f"{name}.json").read_text())
+    return json.loads((ARTIFACTS / f"{name}.json").read_text(encoding="utf-8"))
 
 
 @pytest.mark.smoke

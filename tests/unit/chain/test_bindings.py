@@ -12,7 +12,7 @@ CONTRACTS = ROOT / "contracts"
 
 def test_bindings_are_up_to_date() -> None:
     """When this fails: python -m scripts.generate_bindings."""
-    present = {path.name: path.read_text() for path in generate_bindings.BINDINGS.glob("*.py")}
+    present = {path.name: path.read_text(encoding="utf-8") for path in generate_bindings.BINDINGS.glob("*.py")}
     assert present == generate_bindings.render_all()
 
 
@@ -20,7 +20,7 @@ def test_bindings_are_up_to_date() -> None:
 def production_source() -> str:
     folders = ("node/hydra_node", "validator/hydra_validator", "examples/demo")
     paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
-    return "\n".join(path.read_text() for path in paths if path.parent != generate_bindings.BINDINGS)
+    return "\n".join(path.read_text(encoding="utf-8") for path in paths if path.parent != generate_bindings.BINDINGS)
 
 
 def test_every_bound_function_is_used() -> None:
@@ -63,7 +63,7 @@ def test_reserved_names_get_an_underscore() -> None:
 
 
 def test_enums_match_the_solidity_sources() -> None:
-    source = "".join(path.read_text() for path in sorted(CONTRACTS.rglob("*.sol")))
+    source = "".join(path.read_text(encoding="utf-8") for path in sorted(CONTRACTS.rglob("*.sol")))
     for name, kind in ENUMS.items():
         declared = re.search(rf"enum {name} \{{([^}}]*)\}}", source)
         assert declared is not None, name

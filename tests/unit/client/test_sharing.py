@@ -19,6 +19,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.protocol.jobs import disk
+from tests.support.systems import WINDOWS
 
 
 @pytest.fixture(autouse=True)
@@ -78,7 +79,7 @@ async def test_other_users_cannot_control_the_node(tmp_path: Path) -> None:
     async with process(tmp_path, Rank.SERVICE) as node:
         assert node.host is not None
         for path in (tmp_path / "control", tmp_path / API_FILE):
-            assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0
+            assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0 or WINDOWS
         address = node.host.ipfs.api
         for api in (address, node.host.api.replace("@", "0@")):
             with IpfsClient(api) as stranger, pytest.raises(StorageError, match="403"):

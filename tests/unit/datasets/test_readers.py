@@ -20,6 +20,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers import archives, sources
 from tests.support.ipfs.datasets import create, named_values, picture, write_files
+from tests.support.systems import not_on_windows
 
 
 def encoded(save) -> bytes:
@@ -260,6 +261,7 @@ def test_unusable_table_columns_and_near_duplicate_classes_are_explained(tmp_pat
     assert "'income': neither plain numbers" in report and "differ only in case" in report
 
 
+@not_on_windows("symbolic links for ordinary users")
 def test_links_that_leave_the_folder_are_reported(tmp_path):
     write_files(tmp_path, {"private": "secret", "data/a.txt": "a"})
     (tmp_path / "data/b.txt").symlink_to(tmp_path / "private")
@@ -267,6 +269,7 @@ def test_links_that_leave_the_folder_are_reported(tmp_path):
 
 
 @pytest.mark.parametrize("source", ["data", "data/train.csv"])
+@not_on_windows("symbolic links for ordinary users")
 def test_linked_image_is_reported_and_must_be_an_image(tmp_path, source):
     write_files(tmp_path, {"private": RED, "data/train.csv": "file,label\n.a.png,cat"})
     (tmp_path / "data/.a.png").symlink_to(tmp_path / "private")

@@ -6,6 +6,7 @@ import pytest
 
 from hydra_node.ipfs.disk import atomic_create, atomic_write
 from hydra_node.ipfs.errors import StorageError
+from tests.support.systems import not_on_windows
 
 
 def test_a_failed_write_leaves_the_old_file(tmp_path: Path) -> None:
@@ -42,6 +43,7 @@ def test_atomic_create_publishes_on_success(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == [tmp_path / "photos"]
 
 
+@not_on_windows("symbolic links for ordinary users")
 def test_atomic_create_rejects_existing_target_or_missing_parent(tmp_path: Path) -> None:
     (tmp_path / "taken").symlink_to("nowhere")
     with pytest.raises(StorageError, match="exists"), atomic_create(tmp_path / "taken"):

@@ -1,12 +1,12 @@
 """Peer IDs, signatures and key files."""
 
-import stat
 from pathlib import Path
 
 import pytest
 
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
 from hydra_node.p2p.identity import Identity, parse_peer_id, peer_id_of, public_key_of, verify
+from tests.support.systems import has_mode
 
 # The key pair of RFC 8032, 7.1 TEST 1.
 RFC8032_SEED = bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60")
@@ -70,7 +70,7 @@ def test_key_file_is_persistent_and_private(tmp_path: Path) -> None:
     path = tmp_path / "deep" / "peer.key"
     first = Identity.load_or_create(path)
     assert Identity.load_or_create(path).peer_id == first.peer_id
-    assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    assert has_mode(path, 0o600)
     assert [file.name for file in path.parent.iterdir()] == ["peer.key"]
 
 

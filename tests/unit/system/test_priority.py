@@ -27,4 +27,6 @@ def test_earlier_threads_and_later_children_give_way() -> None:
             assert all(priority.is_low(psutil.Process(each.id)) for each in psutil.Process(parent.pid).threads())
             assert child.ionice().ioclass == psutil.IOPRIO_CLASS_IDLE
             autogroup = Path(f"/proc/{child.pid}/autogroup")
-            assert not autogroup.exists() or autogroup.read_text().endswith(f"nice {priority.NICENESS}\n")
+            assert not autogroup.exists() or autogroup.read_text(encoding="utf-8").endswith(
+                f"nice {priority.NICENESS}\n"
+            )

@@ -1,6 +1,5 @@
 """The supervisor with real, small processes."""
 
-import stat
 import sys
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
 from hydra_node.system.supervisor import Child, Identity, ProcessFailedError, Record
+from tests.support.systems import has_mode
 
 SECONDS = 30
 PRELUDE = """
@@ -99,7 +99,7 @@ time.sleep(600)
 def test_a_secret_arrives_on_standard_input_and_the_log_is_private(tmp_path: Path) -> None:
     child = start(tmp_path, "say(length=len(sys.stdin.read()))", secret=b"password")
     assert child.wait_for_event("hello", SECONDS)["length"] == 8
-    assert stat.S_IMODE((tmp_path / "log").stat().st_mode) == 0o600
+    assert has_mode(tmp_path / "log", 0o600)
     child.stop()
 
 

@@ -16,11 +16,9 @@ import hashlib
 import secrets
 import socket
 import ssl
-import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Annotated, Self, TypeVar
 
 import msgspec
@@ -40,6 +38,7 @@ from hydra_node.p2p.errors import (
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 from hydra_node.p2p.transport.frames import decode_body
 from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES
+from hydra_node.system import filesystem
 
 # Certificates are checked by key, never by date, so that clock skew cannot partition the network.
 _NOT_BEFORE = datetime(2000, 1, 1, tzinfo=UTC)
@@ -149,8 +148,8 @@ def server_context(identity: Identity, certificate: bytes) -> ssl.SSLContext:
     password = secrets.token_bytes(32).hex().encode()
     key = identity.private_key().private_bytes(Encoding.PEM, PrivateFormat.PKCS8, BestAvailableEncryption(password))
     # ssl loads keys only from files, so the temporary file is encrypted with a one-time password.
-    with tempfile.TemporaryDirectory() as folder:
-        path = Path(folder) / "certificate.pem"
+    with filesystem.scratch_folder("hydra-") as folder:
+        path = folder / "certificate.pem"
         path.touch(mode=0o600)
         path.write_bytes(key + ssl.DER_cert_to_PEM_cert(certificate).encode())
         context.load_cert_chain(path, password=password)

@@ -8,6 +8,7 @@ from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.protocol.jobs.sandbox import RunawayJobError
+from hydra_node.system import filesystem
 
 JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA)
 """The errors for which a job is dropped. They follow from its files, so trying again would not help."""
@@ -38,7 +39,7 @@ class DroppedJobs:
 
     def discard(self, job_id: int) -> None:
         """Give a job another chance."""
-        self._path(job_id).unlink(missing_ok=True)
+        filesystem.remove(self._path(job_id))
 
     def _path(self, job_id: int) -> Path:
         return self.folder / "dropped" / str(job_id)

@@ -8,6 +8,7 @@ import pytest
 
 from hydra_node.chain.tx.outbox import Outbox
 from tests.support.chain.outbox import add_entry
+from tests.support.systems import has_mode
 
 THREADS = 8
 
@@ -41,4 +42,4 @@ def test_entry_reported_during_the_probe_is_not_interrupted(tmp_path: Path, monk
 def test_the_write_ahead_log_is_private(tmp_path: Path) -> None:
     outbox = Outbox(tmp_path / "account.sqlite")
     add_entry(outbox, 0)
-    assert not (tmp_path / "account.sqlite-wal").stat().st_mode & 0o077
+    assert has_mode(tmp_path / "account.sqlite-wal", 0o600)

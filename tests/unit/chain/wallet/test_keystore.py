@@ -1,7 +1,6 @@
 import json
 import logging
 import pickle
-import stat
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -20,6 +19,7 @@ from hydra_node.chain.wallet.keystore import (
     WrongPasswordError,
 )
 from hydra_node.errors import HydraError
+from tests.support.systems import has_mode
 
 KEY = "4c0883a69102937d6231471b5dbb6204fe5129617082792ae468d01a3f362318"
 ADDRESS = "0x2c7536E3605D9C16a7a3D7b1898e529396a65c23"
@@ -52,7 +52,7 @@ def test_a_stored_wallet_opens_with_its_password_and_signs(store: WalletStore) -
 def test_keystore_format_is_standard(store: WalletStore, tmp_path: Path) -> None:
     wallet = store.import_key("ada", KEY, PASSWORD)
     assert wallet.address == ADDRESS
-    keystore = json.loads((tmp_path / "keystore" / "ada.json").read_text())
+    keystore = json.loads((tmp_path / "keystore" / "ada.json").read_text(encoding="utf-8"))
     assert keystore["version"] == 3
     assert Account.decrypt(keystore, PASSWORD).hex().removeprefix("0x") == KEY
 
@@ -75,8 +75,8 @@ def test_a_keystore_of_another_program_is_imported_with_its_password(store: Wall
 
 def test_only_the_owner_can_read_the_files(store: WalletStore, tmp_path: Path) -> None:
     store.new("ada", PASSWORD)
-    assert stat.S_IMODE((tmp_path / "keystore" / "ada.json").stat().st_mode) == 0o600
-    assert stat.S_IMODE((tmp_path / "keystore").stat().st_mode) == 0o700
+    assert has_mode(tmp_path / "keystore" / "ada.json", 0o600)
+    assert has_mode(tmp_path / "keystore", 0o700)
 
 
 def test_wrong_password_error_leaks_no_secret(store: WalletStore) -> None:

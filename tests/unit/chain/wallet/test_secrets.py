@@ -1,6 +1,4 @@
 import os
-import signal
-import stat
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +7,8 @@ import pytest
 
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
+from hydra_node.system.processes import KILL
+from tests.support.systems import has_mode
 
 REVEAL = {"round": 12, "root": bytes(range(32)), "total": 10**30, "evidence": "bafy", "salt": b"\xff" * 32}
 
@@ -26,10 +26,10 @@ def test_a_kill_right_after_put_loses_nothing(tmp_path: Path) -> None:
         "import os, signal, sys, pathlib\n"
         "from hydra_node.chain.wallet.secrets import SecretStore\n"
         "SecretStore(pathlib.Path(sys.argv[1])).put('round-1', {'salt': b'0' * 32})\n"
-        "os.kill(os.getpid(), signal.SIGKILL)\n"
+        f"os.kill(os.getpid(), {KILL})\n"
     )
     killed = subprocess.run([sys.executable, "-c", program, str(tmp_path)], check=False, timeout=60)
-    assert killed.returncode == -signal.SIGKILL
+    assert abs(killed.returncode) == KILL
     assert SecretStore(tmp_path).get("round-1") == {"salt": b"0" * 32}
 
 
@@ -48,9 +48,9 @@ def test_an_interrupted_write_leaves_the_store_as_it_was(tmp_path: Path, monkeyp
 
 def test_files_are_private(tmp_path: Path) -> None:
     SecretStore(tmp_path / "secrets").put("round-12", REVEAL)
-    assert stat.S_IMODE((tmp_path / "secrets").stat().st_mode) == 0o700
+    assert has_mode(tmp_path / "secrets", 0o700)
     for file in (tmp_path / "secrets").iterdir():
-        assert stat.S_IMODE(file.stat().st_mode) == 0o600
+        assert has_mode(file, 0o600)
 
 
 def test_a_salt_in_use_is_never_overwritten(tmp_path: Path) -> None:

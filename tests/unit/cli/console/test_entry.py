@@ -52,12 +52,12 @@ def test_an_unreadable_job_file_is_reported(tmp_path: Path) -> None:
 
 def test_an_interrupted_command_abandons_its_threads_after_the_grace_period() -> None:
     script = """
-import asyncio, os, signal, threading
+import asyncio, signal, threading
 from hydra_node.cli.console import entry
 from hydra_node.client.operation import Operation
 
 def export():
-    os.kill(os.getpid(), signal.SIGTERM)
+    signal.raise_signal(signal.SIGTERM)
     threading.Event().wait(30)
     print("waited for", flush=True)
 

@@ -7,8 +7,10 @@ from pathlib import Path
 import pytest
 
 from examples.demo import workspace
+from tests.support.systems import not_on_windows
 
 
+@not_on_windows("symbolic links for ordinary users")
 def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
     report = tmp_path / "report.json"
     (tmp_path / "demo").mkdir()
@@ -19,7 +21,7 @@ def test_clear_deletes_only_the_previous_run(tmp_path: Path) -> None:
         (folder / "link").symlink_to(tmp_path / "demo")
     with workspace.locked(report) as folder:
         assert [path.name for path in folder.iterdir()] == [workspace.MARKER]
-    assert (tmp_path / "demo" / "thesis.txt").read_text() == "years of work"
+    assert (tmp_path / "demo" / "thesis.txt").read_text(encoding="utf-8") == "years of work"
 
 
 def test_foreign_directory_is_rejected(tmp_path: Path) -> None:

@@ -13,6 +13,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.system.filesystem import remove
 from tests.support.ipfs.files import export_file
 from tests.support.ipfs.known_content import CHUNK, content
+from tests.support.systems import not_on_windows
 
 
 def export_tree(root: Cid, get: unixfs.Get, target: Path) -> int:
@@ -56,6 +57,7 @@ def test_deep_directory_round_trip(tmp_path):
     assert not target.exists()
 
 
+@not_on_windows("symbolic links for ordinary users")
 def test_symlinks_are_rejected(tmp_path):
     (tmp_path / "out").symlink_to("/etc/passwd")
     with pytest.raises(StorageError, match=r"cannot be read|exists|is not UTF-8|is not a regular"):
@@ -73,6 +75,7 @@ def test_duplicate_entry_names_are_rejected(tmp_path):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
+@not_on_windows("FIFOs")
 def test_pipe_is_rejected_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path / "pipe", tmp_path):
