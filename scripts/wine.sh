@@ -36,6 +36,7 @@ set -o pipefail
 export WINEPREFIX="$(dirname "$(realpath "$0")")/prefix" WINEDEBUG=-all LC_ALL=C.UTF-8
 # Microsoft's C runtime, which NumPy needs; no installers, debugger or menu entries.
 export WINEDLLOVERRIDES='ucrtbase,msvcp140,vcruntime140,vcruntime140_1=n,b;mscoree,mshtml,winedbg.exe,winemenubuilder.exe='
+WINEDLLOVERRIDES+=';mountmgr.sys='  # every stat() would ask this service, which makes imports several times slower
 export KMP_AFFINITY=disabled  # torch's OpenMP would ask for the NUMA layout, which Wine 8 cannot tell
 unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
 # Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.

@@ -3,7 +3,7 @@
 Inputs that are known to break a parser are rejected beforehand. A planted flaw stands for the next unknown one.
 """
 
-import ctypes
+import faulthandler
 import os
 import pkgutil
 import re
@@ -39,7 +39,7 @@ def exhaust_memory() -> None:
 
 
 def crash() -> None:
-    ctypes.string_at(0)
+    faulthandler._sigsegv()  # type: ignore[attr-defined]  # on Windows, ctypes would turn the fault into an OSError
 
 
 def fail_to_allocate() -> None:

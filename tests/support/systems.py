@@ -1,5 +1,6 @@
 """What tests can expect of each operating system."""
 
+import os
 import stat
 import sys
 from pathlib import Path
@@ -7,10 +8,15 @@ from pathlib import Path
 import pytest
 
 WINDOWS = sys.platform == "win32"
+WINE = WINDOWS and "WINEPREFIX" in os.environ
 
 
 def not_on_windows(lacking: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(WINDOWS, reason=f"Windows has no {lacking}")
+
+
+def not_under_wine(flaw: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(WINE, reason=f"Wine {flaw}")
 
 
 def has_mode(path: Path, mode: int) -> bool:

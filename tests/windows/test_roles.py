@@ -7,6 +7,8 @@ import pytest
 from safetensors.numpy import load_file
 
 from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.system import supervisor
+from hydra_node.system.processes import KILL
 from tests.support.commands import Event, client_of, run_in, save, until
 from tests.windows.conftest import WindowsUser, on_windows
 
@@ -22,7 +24,7 @@ def total(events: list[Event], kind: str, field: str) -> int:
 
 def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_path: Path) -> None:
     trainer = join("python-base")
-    trainer.run("doctor")  # compiles the kernels
+    trainer.run("doctor")  # compiles the kernels before the job's deadlines begin
     data = save(tmp_path / "digits.npz", 0, 400)
     created = run_in(linux, *JOB, "--data", data, "--steps", "100", "--min-trainers", "2", timeout=300)
     assert created.returncode == 0, created.stderr
@@ -32,6 +34,8 @@ def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_pa
         before: list[Event] = []
         while total(before, "step", "share") == 0:
             before += until(output, "step")
+        # The trainer on Linux goes for good, or it would finish the job before the other is back.
+        supervisor.find(linux / "devnet/workers/trainer-1/process.json", object).process.send_signal(KILL)
     token = client_of(linux, "me").token
     address = WalletStore(trainer.home / "keystore").require("me").address
     funds = token.balance_of(address)

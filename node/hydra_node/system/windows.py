@@ -23,6 +23,7 @@ import win32con
 import win32console
 import win32event
 import win32job
+import win32process
 
 
 def spawn(
@@ -48,7 +49,10 @@ def spawn(
         process = start(creationflags=flags)
 
     try:
-        _assign_to_jobs(process.pid, outlives=outlives)
+        child = win32api.OpenProcess(win32con.PROCESS_ALL_ACCESS, False, process.pid)
+        _assign_to_jobs(child, outlives=outlives)
+        # Windows passes a low priority on by itself, but Wine does not.
+        win32process.SetPriorityClass(child, win32process.GetPriorityClass(win32api.GetCurrentProcess()))
     except win32api.error as error:
         if process.poll() is None:  # otherwise it has exited already, which the caller will report
             process.kill()
@@ -56,9 +60,7 @@ def spawn(
     return process
 
 
-def _assign_to_jobs(pid: int, *, outlives: bool) -> None:
-    rights = win32con.PROCESS_SET_QUOTA | win32con.PROCESS_TERMINATE | win32con.PROCESS_DUP_HANDLE
-    child = win32api.OpenProcess(rights, False, pid)
+def _assign_to_jobs(child: Any, *, outlives: bool) -> None:
     if not outlives:
         with _creating_job:  # a second job would lose its handle, and kill its member
             win32job.AssignProcessToJobObject(_job_of_dependents(), child)
@@ -85,6 +87,8 @@ def _new_job() -> Any:
     job = win32job.CreateJobObject(None, "")
     limits = win32job.QueryInformationJobObject(job, win32job.JobObjectExtendedLimitInformation)
     flags = win32job.JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE | win32job.JOB_OBJECT_LIMIT_BREAKAWAY_OK
+    # Otherwise a process that has crashed would stay until somebody closes a dialog box.
+    flags |= win32job.JOB_OBJECT_LIMIT_DIE_ON_UNHANDLED_EXCEPTION
     limits["BasicLimitInformation"]["LimitFlags"] = flags
     win32job.SetInformationJobObject(job, win32job.JobObjectExtendedLimitInformation, limits)
     return job

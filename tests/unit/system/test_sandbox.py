@@ -14,10 +14,12 @@ import psutil
 import pytest
 
 from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import process, wire
 from hydra_node.system.sandbox.process import CallLimits, Clock, CouldNotCheckError, Sandbox
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
+from tests.support.systems import not_under_wine
 from tests.support.validator.validators import eventually
 
 AMPLE = CallLimits(300, 2**31)
@@ -67,6 +69,7 @@ def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "secret" not in process.call_once(partial(hostile.environment), AMPLE).values()
 
 
+@not_under_wine("does not report the CPU time of another process")
 async def test_waiting_uses_up_no_cpu_time_but_cannot_last_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     limits = AMPLE._replace(seconds=0.1, clock=Clock.CPU)
     with Sandbox() as sandbox:
@@ -99,7 +102,7 @@ def test_a_reply_can_name_only_an_error() -> None:
     assert type(forged.error()) is HydraError and "antigravity" not in sys.modules
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, a busy orphan lives until its time limit")
+@pytest.mark.skipif(sys.platform == "darwin", reason="there, a busy orphan lives until its time limit")
 async def test_a_hung_child_dies_with_its_killed_parent(tmp_path: Path) -> None:
     program = f"""
 import functools, sys
@@ -108,9 +111,9 @@ from hydra_node.system.sandbox.process import CallLimits, call_once
 from tests.support.sandbox import hang_after_creating
 call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31))
 """
-    with psutil.Popen([sys.executable, "-c", program, str(tmp_path / "x")]) as parent:
+    with spawn(python_command("-c", program, str(tmp_path / "x"))) as parent:
         await eventually((tmp_path / "x").exists, "the hang")
-        (child,) = parent.children()
+        (child,) = [each for each in psutil.Process(parent.pid).children() if each.name() != "conhost.exe"]
         parent.kill()
 
     def has_ended() -> bool:
