@@ -38,7 +38,8 @@ def earnings_of(history: EventStore, wallets: Mapping[str, str], trainers: Itera
     for address, wallet in wallets.items():
         for job in {event.job_id for event in history.find(TrainerJoined, trainer=address)}:
             paid = sum(event.amount for event in history.find(Claimed, job_id=job, account=address))
-            is_over = history.find(JobEnded, job_id=job) or history.find(TrainerBanned, job_id=job, trainer=address)
-            pending = 0 if is_over else max(0, worked.get((wallet, job), 0) - paid)
+            has_ended = bool(history.find(JobEnded, job_id=job))
+            is_banned = bool(history.find(TrainerBanned, job_id=job, trainer=address))
+            pending = 0 if has_ended or is_banned else max(0, worked.get((wallet, job), 0) - paid)
             found.append(Earning(job, wallet, paid, pending))
     return sorted(found, key=lambda each: each.job, reverse=True)

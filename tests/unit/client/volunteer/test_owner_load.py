@@ -1,5 +1,6 @@
 """A trainer leaves for its owner's lasting work, and for nothing else."""
 
+import os
 import subprocess
 from itertools import groupby
 
@@ -49,6 +50,7 @@ def total_cpu_seconds() -> float:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif("WINEPREFIX" in os.environ, reason="Wine reports the caller's CPU time for every process")
 @pytest.mark.parametrize(("argument", "counts"), [("game", True), ("low", False), ("/bin/hydra-validator", False)])
 def test_only_the_owners_programs_count(argument: str, counts: bool) -> None:
     meter = LoadMeter()
