@@ -73,7 +73,7 @@ class Service:
     def _train(self, password: Password) -> None:
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)
-        session = Session(config, self._on_event, lambda _question: False, password)
+        session = Session(config, self.on_event, lambda _question: False, password)
         _ = session.reader  # this reports an unreachable chain, for which a daemon's connection would wait in silence
         folder = Node(session).folder / "training"
         # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.
@@ -81,7 +81,8 @@ class Service:
         limits = LimitSource(self.home, defaults=Limits.for_volunteer())
         training.launch(session, session.connect(signing=True, daemon=True), options, limits).wait()
 
-    def _on_event(self, event: Event) -> None:
+    def on_event(self, event: Event) -> None:
+        """Log one of the trainer's events, and pause after a failed audit."""
         if event.message:
             _log.info("%s", event)
         if isinstance(event, Notice) and event.topic in (Topic.EXPELLED, Topic.BANNED):

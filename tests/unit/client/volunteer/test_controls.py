@@ -14,7 +14,9 @@ from hydra_node.client import config
 from hydra_node.client.registry import Rank, register
 from hydra_node.client.training import limit_source
 from hydra_node.client.volunteer import activity, governor, saved_password
+from hydra_node.client.volunteer.__main__ import Service
 from hydra_node.client.volunteer.activity import Activity, State
+from hydra_node.client.volunteer.enrollment import Enrollment
 from hydra_node.client.volunteer.limits import LimitSource, TimeRange
 from hydra_node.events import Fetching, Joined, Notice, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -138,6 +140,12 @@ def test_news_of_an_earlier_job_does_not_hide_the_current_one(tmp_path: Path) ->
     for _ in range(100):
         report = report.after(Notice("no result yet", Topic.SETTLEMENT_UNAVAILABLE, job=1))
     assert report.detail == "fetching" and [text for _, text in report.messages] == ["fetching", "no result yet"]
+
+
+def test_a_failed_audit_pauses_until_the_owner_resumes(tmp_path: Path, volunteer: Volunteer) -> None:
+    enrollment = Enrollment(wallet="me", address="0x1", escrow="0x2", min_pay_wei=None, variables={})
+    Service(tmp_path, enrollment).on_event(Notice("banned", Topic.BANNED, job=3))
+    assert "wrong result in job 3" in volunteer.status().paused
 
 
 def test_a_missing_keyring_has_a_remedy() -> None:
