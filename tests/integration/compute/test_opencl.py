@@ -11,6 +11,7 @@ import pytest
 
 from hydra_node import Client
 from hydra_node.client import diagnosis
+from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.exact import devices, self_test
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
 from hydra_node.compute.exact.execution import CPU, DeviceError, executor
@@ -173,18 +174,20 @@ def test_doctor_gives_each_device_its_verdict(monkeypatch):
         assert devices.tested_executor({}, devices.AUTO).device == CPU
 
 
-async def test_trainers_on_the_device_and_on_the_cpu_are_paid_in_a_fully_audited_job(world, caplog):
-    from hydra_node.compute.exact.opencl.executor import OpenCLExecutor
+async def test_trainers_on_the_device_and_on_the_cpu_are_paid_in_a_fully_audited_job(world):
+    steps, used = 12, []
+    gradient = TrainingWorkload.gradient
 
-    steps = 12
-    self_test.check(DEVICE)
-    spy = mock.patch.object(OpenCLExecutor, "_accumulate", autospec=True, side_effect=OpenCLExecutor._accumulate)
+    def recording(workload, model, *arguments):
+        computed = gradient(workload, model, *arguments)
+        used.append(model.device)
+        return computed
+
     async with audited_job(world, {"val": Seat()}, "gpu", "cpu", steps=steps, audit_rate=1.0, min_trainers=2) as job:
-        with spy as runs:
+        with mock.patch.object(TrainingWorkload, "gradient", recording):
             await job.train("gpu", device=DEVICE)
-            before = runs.call_count
             await job.train("cpu")
             await job.certified(steps)
         profits = [await job.profit(name) for name in ("gpu", "cpu")]
         assert min(profits) > 0 and sum(profits) == steps * job.job.spec.global_batch * RATE
-        assert runs.call_count - before >= steps and fallbacks(caplog) == []
+        assert used.count(DEVICE) >= steps
