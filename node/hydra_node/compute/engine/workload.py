@@ -208,6 +208,14 @@ class TrainingWorkload:
     async def apply(self, committed: CommittedStep) -> bytes:
         """Apply a committed step, and return the new state digest."""
         self._expect(committed.step)
+        applying = asyncio.create_task(self._apply_and_report(committed))
+        try:
+            return await asyncio.shield(applying)
+        except asyncio.CancelledError:
+            await applying  # the step still reaches the journal and is paid, so it must be reported too
+            raise
+
+    async def _apply_and_report(self, committed: CommittedStep) -> bytes:
         started = time.perf_counter()
         digest = await self._in_thread(lambda: self._apply(committed))
         now = time.perf_counter()

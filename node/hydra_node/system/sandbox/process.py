@@ -18,7 +18,7 @@ import subprocess
 import sys
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple, Self, TypeVar
@@ -27,7 +27,7 @@ import msgspec
 import psutil
 
 from hydra_node.errors import HydraError
-from hydra_node.system.processes import python_command, spawn
+from hydra_node.system.processes import WAKE_SECONDS, python_command, spawn
 from hydra_node.system.sandbox import wire
 
 POLL_SECONDS = 0.05
@@ -77,7 +77,7 @@ class Child:
 
     Attributes:
         cpu_time: What it had used by the end of its last call.
-        threads: One watches the limits of a call. An event loop makes its calls in the other.
+        threads: One watches the limits of a call. A caller that must stay responsive makes the call in the other.
     """
 
     def __init__(
@@ -254,7 +254,10 @@ def call_once(call: partial[T], limits: CallLimits) -> T:
     """Like `Sandbox.call` for blocking code. No process remains."""
     child = _obtain_child()
     try:
-        outcome = child.ask(call, limits)
+        asking = child.threads.submit(child.ask, call, limits)
+        while not asking.done():
+            wait([asking], WAKE_SECONDS)  # on Windows, Ctrl-C interrupts neither a read nor a wait
+        outcome = asking.result()
     finally:
         child.kill()
     if isinstance(outcome, wire.Raised):

@@ -212,7 +212,8 @@ async def test_each_step_is_reported(make: Make) -> None:
 
 
 async def test_canceled_step_is_atomic(make: Make) -> None:
-    workload = make("a")
+    reports: list[StepReport] = []
+    workload = make("a", observer=reports.append)
     journaled: list[int] = []
     workload.on_applied = lambda step, _state: journaled.append(step.step)
     ranges = workload.plan(0, ("a",), {})
@@ -224,6 +225,7 @@ async def test_canceled_step_is_atomic(make: Make) -> None:
         await task
     workload.__exit__(None, None, None)
     assert journaled == list(range(workload.training.step)), "journal and state are inconsistent"
+    assert [report.step for report in reports] == journaled == [0]
 
 
 async def test_resuming_from_an_earlier_state_repeats_its_steps(make: Make) -> None:
