@@ -37,6 +37,7 @@ export WINEPREFIX="$(dirname "$(realpath "$0")")/prefix" WINEDEBUG=-all LC_ALL=C
 # Microsoft's C runtime, which NumPy needs; no installers, debugger or menu entries.
 export WINEDLLOVERRIDES='ucrtbase,msvcp140,vcruntime140,vcruntime140_1=n,b;mscoree,mshtml,winedbg.exe,winemenubuilder.exe='
 WINEDLLOVERRIDES+=';mountmgr.sys='  # every stat() would ask this service, which makes imports several times slower
+export ONEDNN_MAX_CPU_ISA=AVX2 MKL_ENABLE_INSTRUCTIONS=AVX2  # torch would use AMX, which Wine does not enable
 export KMP_AFFINITY=disabled  # torch's OpenMP would ask for the NUMA layout, which Wine 8 cannot tell
 unset PYTHONPATH PYTHONUTF8 PYTHONIOENCODING DISPLAY TMPDIR
 # Windows Python accepts pipes of Linux as its standard streams, but not files or terminals.

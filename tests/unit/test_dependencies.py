@@ -12,6 +12,7 @@ from packaging.requirements import Requirement
 
 from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
+from tests.support.systems import needs_dev_tools
 
 NEVER_IMPORTED = {"coincurve"}
 """eth-keys loads coincurve as a much faster signing backend."""
@@ -41,6 +42,7 @@ def declared_for(*extras: str) -> set[str]:
     return {canonical(Requirement(text).name) for requirements in lists for text in requirements}
 
 
+@needs_dev_tools
 def test_declared_dependencies_match_imports() -> None:
     declared = declared_for() | declared_for(*Extra)
     sources = [path for root in ("node", "validator") for path in (ROOT / root).rglob("*.py")]
@@ -65,6 +67,7 @@ def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:
             installed_for(needed, requirement.extras, found)
 
 
+@needs_dev_tools
 def test_every_installed_dependency_has_its_locked_version() -> None:
     lines = (ROOT / "requirements.lock").read_text(encoding="utf-8").splitlines()
     locked = {pin.name: pin.specifier for pin in (Requirement(line) for line in lines if not line.startswith("#"))}

@@ -6,10 +6,12 @@ import pytest
 from hydra_node.chain.enums import ENUMS
 from scripts import generate_bindings
 from tests.support.paths import ROOT
+from tests.support.systems import needs_dev_tools
 
 CONTRACTS = ROOT / "contracts"
 
 
+@needs_dev_tools
 def test_bindings_are_up_to_date() -> None:
     """When this fails: python -m scripts.generate_bindings."""
     present = {path.name: path.read_text(encoding="utf-8") for path in generate_bindings.BINDINGS.glob("*.py")}
@@ -39,6 +41,7 @@ def test_every_bound_event_is_used() -> None:
     assert bound - used == set()
 
 
+@needs_dev_tools
 def test_generation_is_deterministic() -> None:
     assert generate_bindings.render_all() == generate_bindings.render_all()
 

@@ -113,7 +113,7 @@ call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2
 """
     with spawn(python_command("-c", program, str(tmp_path / "x"))) as parent:
         await eventually((tmp_path / "x").exists, "the hang")
-        (child,) = [each for each in psutil.Process(parent.pid).children() if each.name() != "conhost.exe"]
+        child = max(psutil.Process(parent.pid).children(), key=psutil.Process.create_time)  # not Windows' console host
         parent.kill()
 
     def has_ended() -> bool:

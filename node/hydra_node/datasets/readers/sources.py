@@ -170,7 +170,7 @@ class Source:
 
     def _report_files(self, paths: list[Path]) -> None:
         if self._is_folder and self._kind == "table":
-            self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(str, paths)))}")
+            self.context.report(f"reading {len(paths):,} table(s): {abbreviate(list(map(_shown, paths)))}")
         targets = ((self._root / path).resolve() for path in (*paths, *self._unlisted))
         outside = [str(each) for each in targets if not each.is_relative_to(self._root)]
         if outside:
@@ -229,7 +229,7 @@ class Source:
         return [path for path in paths if splits[path] == wanted]
 
     def _open(self, path: Path) -> File:
-        name = str(self.name / path) if self._is_folder else self.name
+        name = _shown(self.name / path) if self._is_folder else self.name
         with reading(name):
             unpack = self._extractor.extract if format_of(path) == ".npz" else self._extractor.decompress
             plain = unpack(self._root / path)
@@ -264,9 +264,14 @@ class Source:
         return data
 
     def _leave_out(self, paths: Iterable[Path], reason: str) -> None:
-        names = sorted(map(str, paths))
+        names = sorted(map(_shown, paths))
         if names:
             self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
+
+
+def _shown(path: Path) -> str:
+    """Return a path as an archive or a table would spell it."""
+    return file_names.original(path.as_posix())
 
 
 def _name_order(path: Path) -> str:

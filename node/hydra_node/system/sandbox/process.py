@@ -117,7 +117,7 @@ class Child:
             if self.process.poll() is not None:
                 raise CouldNotCheckError(f"its process ended with status {self.process.returncode}")
             answered = threading.Event()
-            watching = self.threads.submit(self._watch, limits, self.cpu_time.user, answered)
+            watching = self.threads.submit(self._watch, limits, answered)
             try:
                 return self._exchange(call, limits)
             finally:
@@ -134,13 +134,16 @@ class Child:
                 with contextlib.suppress(OSError):  # closing tries to send the rest of a request
                     pipe.close()
 
-    def _watch(self, limits: CallLimits, cpu_started: float, answered: threading.Event) -> None:
+    def _watch(self, limits: CallLimits, answered: threading.Event) -> None:
         started = time.monotonic()
+        cpu_started: float | None = None
         seconds = stuck_seconds = 0.0
         # The schedule of checks spans calls, so that short calls neither pay for one each nor escape them all.
         while not answered.wait(max(0.0, self._check_at - time.monotonic())):
             now = time.monotonic()
             self._check_at = now + POLL_SECONDS
+            if cpu_started is None:  # not what the child has reported, since under Wine the two clocks differ
+                cpu_started = self._user_seconds()
             earlier = seconds
             seconds = now - started if limits.clock is Clock.WALL else self._user_seconds() - cpu_started
             # Counted in checks, which a sleeping machine does not make.

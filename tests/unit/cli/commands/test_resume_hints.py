@@ -26,6 +26,8 @@ from hydra_node.client.escrow import follow
 from hydra_node.client.session import Session
 from hydra_node.client.submissions import submission_status
 from hydra_node.protocol.jobs import registration
+from hydra_node.system.terminal import quote
+from tests.support.systems import not_on_windows
 
 
 @pytest.fixture
@@ -38,6 +40,7 @@ def in_new_york(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("in_new_york")
+@not_on_windows("tzset")
 def test_times_use_the_local_time_zone() -> None:
     assert format_timestamp(1_800_000_000) == "2027-01-15 03:00:00 EST"
 
@@ -117,4 +120,4 @@ def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
     }
     with pytest.raises(registration.RegistrationError) as refused:
         registration.require_stake(client, 2)
-    assert refused.value.remedy == f"run: hydra-node stake '100 HYDRA' {command}"
+    assert refused.value.remedy == f"run: hydra-node stake {quote('100 HYDRA')} {command}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -100,6 +101,7 @@ def test_invalid_file_is_rejected(text: str) -> None:
         Config.load()
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems have folders of their own")
 def test_default_location_follows_xdg(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_HOME")
     monkeypatch.setenv("XDG_CONFIG_HOME", "/configuration")

@@ -73,5 +73,6 @@ def test_summary_fits_one_screen(passed: bool) -> None:
 def test_the_suggested_command_needs_no_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr("sysconfig.get_path", lambda _name: str(tmp_path))
     assert hydra_node_command() == f"{sys.executable} -P -m hydra_node"
-    (tmp_path / "hydra-node").touch(mode=0o700)
-    assert hydra_node_command() == str(tmp_path / "hydra-node")
+    script = tmp_path / ("hydra-node.exe" if sys.platform == "win32" else "hydra-node")
+    script.touch(mode=0o700)
+    assert Path(hydra_node_command()) == script

@@ -43,6 +43,7 @@ def test_path_traversal_is_rejected(tmp_path, name):
     assert list(tmp_path.rglob("*")) == [tmp_path / "target"]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems allow no path that long")
 def test_deep_directory_round_trip(tmp_path):
     blocks: dict[Cid, bytes] = {}
     entry = unixfs.import_stream(io.BytesIO(b"deep"), blocks.__setitem__)
@@ -74,7 +75,6 @@ def test_duplicate_entry_names_are_rejected(tmp_path):
         export_tree(root, (blocks | {root: node}).__getitem__, tmp_path / "target")
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="no such pipes there")
 @not_on_windows("FIFOs")
 def test_pipe_is_rejected_without_blocking(tmp_path):
     os.mkfifo(tmp_path / "pipe")

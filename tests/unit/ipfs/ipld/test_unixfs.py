@@ -49,6 +49,8 @@ def test_directories_get_kubos_cids(tmp_path):
     (plain / "a.txt").write_bytes(b"alpha")
     (plain / "b.txt").write_bytes(b"beta")
     (nested / "b").write_bytes(b"beta")
+    if (nested / "B").exists():
+        pytest.skip("this disk ignores case")
     (nested / "B").write_bytes(b"")
     (nested / "sub" / "é.txt").write_bytes(b"x")
     (nested / "sub" / "deep" / "z").write_bytes(content(CHUNK + 1))

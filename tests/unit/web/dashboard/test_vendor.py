@@ -6,10 +6,12 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.systems import needs_dev_tools
 from tests.unit.chain.test_artifacts import node
 
 
 @pytest.mark.skipif(node() is None, reason="there is no Node on this machine")
+@needs_dev_tools
 def test_bundles_are_reproducible(tmp_path: Path) -> None:
     subprocess.run([str(node()), ROOT / "scripts" / "vendor.js", tmp_path], timeout=110, check=True)
     built, kept = (
