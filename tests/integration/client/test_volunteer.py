@@ -113,6 +113,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     earned = json.loads(command(home, "status", "--json").splitlines()[-1])
     assert earned["paid_wei"] == client.balance().tokens_wei == 60 * 64 * HYDRA // 1000
     assert earned["pending_wei"] == 0
+    assert " ERROR " not in client.volunteer.status().log.read_text()
 
     assert run_in(home, "volunteer", "stop", "--forget-password", password="a guess").returncode == 2
     assert not client.volunteer.status().starts_at_login and not client.node_status().running

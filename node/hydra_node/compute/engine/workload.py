@@ -324,5 +324,8 @@ class TrainingWorkload:
             raise HydraError(f"step {step} was requested out of order", expected=f"step {self.training.step}")
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
+        working = asyncio.get_running_loop().run_in_executor(self._thread, work)
+        # A pause abandons a step, and closing then ends its work with an exception, which asyncio would log as lost.
+        working.add_done_callback(lambda done: done.cancelled() or done.exception())
         # Shielded so that a canceled step still completes and the state stays consistent.
-        return await asyncio.shield(asyncio.get_running_loop().run_in_executor(self._thread, work))
+        return await asyncio.shield(working)
