@@ -28,7 +28,7 @@ def hang() -> None:
 
 
 def hang_after_creating(path: str) -> None:
-    Path(path).touch()
+    Path(path).write_bytes(b"%d" % os.getpid())
     hang()
 
 

@@ -112,9 +112,12 @@ from tests.support.sandbox import hang_after_creating
 call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31))
 """
     with spawn(python_command("-c", program, str(tmp_path / "x"))) as parent:
-        await eventually((tmp_path / "x").exists, "the hang")
-        child = max(psutil.Process(parent.pid).children(), key=psutil.Process.create_time)  # not Windows' console host
-        parent.kill()
+        try:
+            await eventually((tmp_path / "x").exists, "the hang")
+            await eventually((tmp_path / "x").read_bytes, "the child's process ID")
+            child = psutil.Process(int((tmp_path / "x").read_bytes()))
+        finally:
+            parent.kill()
 
     def has_ended() -> bool:
         with contextlib.suppress(psutil.NoSuchProcess):
