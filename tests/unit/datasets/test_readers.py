@@ -316,7 +316,8 @@ def test_image_paths_cannot_leave_the_folder(tmp_path):
 )
 def test_hub_repository_layouts(tmp_path, monkeypatch, files, expected):
     monkeypatch.setattr("datasets.config.HF_DATASETS_CACHE", tmp_path / "cache")
-    monkeypatch.chdir(write_files(tmp_path / "repository", files).parent)  # a drive's colon would begin a config's name
+    monkeypatch.chdir(tmp_path)  # a drive's colon would begin a config's name
+    write_files(tmp_path / "repository", files)
     assert named_values(create(sources.download("repository", "", tmp_path / "a.parquet", print))[0]) == expected
 
 
@@ -328,7 +329,8 @@ def test_hub_dataset_cannot_read_local_files(tmp_path, monkeypatch, through):
     table = pa.table({"a": image}, metadata={"huggingface": '{"info": {"features": {"a": {"_type": "Image"}}}}'})
     card = f"---\nconfigs:\n- config_name: default\n  data_files: {private}\n---\n" if through == "card" else ""
     files = {"train.parquet": encoded(lambda file: pq.write_table(table, file)), "README.md": card}
-    monkeypatch.chdir(write_files(tmp_path / "repository", files).parent)
+    monkeypatch.chdir(tmp_path)
+    write_files(tmp_path / "repository", files)
     with pytest.raises(InvalidDataError, match="outside"):
         sources.download("repository", "", tmp_path / "a.parquet", print)
 

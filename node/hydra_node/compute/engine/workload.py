@@ -2,6 +2,8 @@
 
 import asyncio
 import math
+import statistics
+import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -30,6 +32,8 @@ from hydra_node.compute.spec import vector_format
 from hydra_node.errors import HydraError
 
 MAX_LOCAL_OVERHEAD = 0.9  # of the time that a contribution of local steps takes
+# Windows counts CPU time in ticks of 16 ms. Most short measurements are then zero, and only their mean is right.
+_MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
 
 _T = TypeVar("_T")
 
@@ -261,15 +265,15 @@ class TrainingWorkload:
         samples = self._samples.draw_first(self.spec, 1)
         self._model.gradient(samples)
         no_samples = samples.take(np.arange(0))
-        times = []
-        for _ in range(3):
+        times: list[float] = []
+        while len(times) < 3 or sum(times) < _MIN_MEASURED_SECONDS:
             # CPU time, because load during this one measurement would otherwise cost the trainer samples in every step.
             started = self._model.cpu_seconds()
             self._model.load(self.training.parameters)
             computed = contribution(self._model, samples, 0, lambda _: self._model.gradient(no_samples))
             quantize(computed.vector, self._format.codec, 0)
             times.append(self._model.cpu_seconds() - started)
-        self._overhead_seconds = min(times)
+        self._overhead_seconds = statistics.mean(times) if _MIN_MEASURED_SECONDS else min(times)
 
     def _compute(self, ranges: Ranges) -> tuple[Gradient, Timing]:
         step = self.training.step

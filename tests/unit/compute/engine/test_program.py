@@ -135,7 +135,7 @@ def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkey
         clock += sum(graphs[batch.bucket].gradient.operations for batch in program.micro_batches(samples))
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
-    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient))
+    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
     speed = measure(model, LazySamples(30, lambda indices: texts(*[4] * len(indices))))
     assert speed <= 4.01 * 3 / 1000
 

@@ -1,6 +1,7 @@
 """TrainingWorkload matches single-process training and handles missing, late and adversarial members."""
 
 import asyncio
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -167,8 +168,13 @@ def test_cpu_limit_sets_the_duty_cycle(monkeypatch: pytest.MonkeyPatch) -> None:
 
 async def test_throttling_counts_as_compute_time(make: Make) -> None:
     busy = await make("a").contribute(0, ((0, 60),))
-    limited = await make("b", options=WorkerOptions(cpu_limit=0.01)).contribute(0, ((0, 60),))
-    assert limited.telemetry.compute_seconds > busy.telemetry.compute_seconds
+    limited = make("b", options=WorkerOptions(cpu_limit=0.01))
+    # Windows counts CPU time in ticks of 16 ms, so there only some of these short contributions get a pause.
+    for _ in range(100 if sys.platform == "win32" else 1):
+        seconds = (await limited.contribute(0, ((0, 60),))).telemetry.compute_seconds
+        if seconds > busy.telemetry.compute_seconds:
+            break
+    assert seconds > busy.telemetry.compute_seconds
 
 
 async def test_telemetry_counts_whole_micro_batches_but_only_real_samples_are_credited(make: Make) -> None:
