@@ -1,12 +1,13 @@
 """Peer IDs, signatures and key files."""
 
+import sys
 from pathlib import Path
 
 import pytest
 
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
 from hydra_node.p2p.identity import Identity, parse_peer_id, peer_id_of, public_key_of, verify
-from tests.support.systems import has_mode
+from tests.support.systems import WINDOWS, has_mode
 
 # The key pair of RFC 8032, 7.1 TEST 1.
 RFC8032_SEED = bytes.fromhex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60")
@@ -78,8 +79,9 @@ def test_a_damaged_or_exposed_key_file_is_never_replaced(tmp_path: Path) -> None
     path = tmp_path / "peer.key"
     Identity.load_or_create(path)
     path.chmod(0o644)
-    with pytest.raises(IdentityFileUnusableError, match="chmod 600"):
-        Identity.load_or_create(path)
+    if not WINDOWS:
+        with pytest.raises(IdentityFileUnusableError, match="chmod 600"):
+            Identity.load_or_create(path)
     path.chmod(0o600)
     path.write_bytes(b"")
     with pytest.raises(IdentityFileUnusableError, match="is corrupt"):
@@ -87,6 +89,7 @@ def test_a_damaged_or_exposed_key_file_is_never_replaced(tmp_path: Path) -> None
     assert path.read_bytes() == b""
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="it needs /proc, where not even root can write")
 def test_unwritable_directory_is_reported() -> None:
     with pytest.raises(IdentityFileUnusableError, match="in /proc"):
         Identity.load_or_create(Path("/proc/peer.key"))

@@ -122,7 +122,7 @@ class EvmChain:
                 header = vm.add_receipt_to_header(header, receipt)
                 mined.append(transaction)
                 receipts.append(receipt)
-            if time.monotonic() > deadline:
+            if time.monotonic() >= deadline:
                 break
 
         filled = vm.set_block_transactions_and_withdrawals(vm.get_block(), header, tuple(mined), tuple(receipts))
