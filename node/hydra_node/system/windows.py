@@ -36,7 +36,9 @@ def spawn(
         # record the wrong process. `multiprocessing` bypasses it in the same way.
         environment = {**environment, "__PYVENV_LAUNCHER__": sys.executable}
         command = [vars(sys)["_base_executable"], *command[1:]]
-    start = functools.partial(subprocess.Popen[bytes], command, env=environment, **streams)
+
+    def start(creationflags: int) -> subprocess.Popen[bytes]:
+        return subprocess.Popen(command, env=environment, creationflags=creationflags, **streams)  # noqa: S603
 
     if outlives or not win32console.GetConsoleWindow():
         flags = subprocess.CREATE_NO_WINDOW  # a hidden console of its own, which nobody can close

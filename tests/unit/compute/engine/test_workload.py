@@ -25,6 +25,7 @@ from hydra_node.compute.engine.throttle import MAX_CREDIT_SECONDS, Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import LocalSteps, MuonSpec
 from hydra_node.errors import HydraError
+from tests.support.systems import not_on_windows
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.in_process_swarm import committed, one_step
 from tests.support.training.positions import trained_positions
@@ -186,8 +187,10 @@ async def test_telemetry_counts_whole_micro_batches_but_only_real_samples_are_cr
 
 
 def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
+    rounding = 0.04 if sys.platform == "win32" else 0.0  # user and system time are each counted in ticks
+
     def burn() -> None:
-        while time.thread_time() < 0.05:
+        while time.thread_time() < 0.05 + rounding:
             pass
 
     model = FlatModel.of(program(), threads=2)
@@ -198,6 +201,7 @@ def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
     assert model.cpu_seconds() - started >= 0.05 / 2
 
 
+@not_on_windows("CPU clock that is fine enough for this ratio")
 async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
     muon = MuonSpec(lr=1e-2)
     with TrainingWorkload(
