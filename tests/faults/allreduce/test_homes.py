@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 import sys
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -41,23 +42,56 @@ class Members:
 
 
 @contextlib.asynccontextmanager
-async def training(network: Homes, relay: Site) -> AsyncIterator[Members]:
-    """Run the relay on host 0 and a member on each other host, and wait until they train together."""
-    relay.start()
-    command = [sys.executable, "-m", "tests.support.p2p.home_member", str(relay.address)]
+async def running(
+    network: Homes, relay: Site, hosts: range, *, width: int = 400, stderr: int | None = None
+) -> AsyncIterator[list[asyncio.StreamReader]]:
+    """Run a member on each of the hosts, and yield their outputs."""
+    command = [sys.executable, "-m", "tests.support.p2p.home_member", str(relay.address), str(width)]
     outputs = []
     async with contextlib.AsyncExitStack() as stack:
-        for host in range(1, network.hosts):
+        for host in hosts:
             member = await asyncio.create_subprocess_exec(
-                *network.within(host), *command, stdout=asyncio.subprocess.PIPE
+                *network.within(host), *command, stdout=asyncio.subprocess.PIPE, stderr=stderr
             )
             stack.push_async_callback(member.communicate)
             stack.callback(member.kill)
             assert member.stdout is not None
             outputs.append(member.stdout)
+        yield outputs
+
+
+@contextlib.asynccontextmanager
+async def training(network: Homes, relay: Site) -> AsyncIterator[Members]:
+    """Run the relay on host 0 and a member on each other host, and wait until they train together."""
+    relay.start()
+    async with running(network, relay, range(1, network.hosts)) as outputs:
         members = Members(outputs)
         await members.train(10)
         yield members
+
+
+async def steps_until_work(output: asyncio.StreamReader) -> int:
+    """Return the steps from a newcomer's first snapshot to its first samples, including those during the download."""
+    snapshots = []
+    async for line in output:
+        print(line.decode(), end="")
+        snapshots += re.findall(rb"downloaded the state before step (\d+)", line)
+        if worked := re.fullmatch(rb"(\d+) \w+ [1-9]\d*\n", line):
+            return int(worked[1]) - int(snapshots[0])
+    pytest.fail("a newcomer has exited")
+
+
+async def test_four_newcomers_work_within_five_steps_although_the_links_are_saturated() -> None:
+    homes = [Home(rate=2.5e6, upnp=index % 2 == 0) for index in range(6)]
+    width = 1000  # a step takes 0.2 s to compute, and 1.6 s to send
+    with internet(Public(), *homes) as (network, (relay, *_)):
+        relay.start()
+        async with running(network, relay, range(1, 3), width=width) as founders:
+            await Members(founders).train(5)
+            arriving = running(network, relay, range(3, 7), width=width, stderr=asyncio.subprocess.STDOUT)
+            async with arriving as newcomers, asyncio.timeout(PATIENCE):
+                delays = await asyncio.gather(*map(steps_until_work, newcomers))
+    assert max(delays) < 5
 
 
 async def test_training_survives_the_death_of_the_only_relay() -> None:

@@ -59,6 +59,8 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
     job = [f"--model={MODELS[task]}", f"--data={file.name}", "--min-trainers=1", "--reward=100 HYDRA"]
     if task is Task.SEQ2SEQ:
         job += ["--prompt=source", "--completion=target"]  # so few targets would be read as classes
+        # At the default rate, merely dividing a step among trainers moves the final loss by more than the 1% allowed.
+        job += ["--lr=3e-4"]
     async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
         await cluster.open_job(*job, "--steps=30", "--batch=16", "--validation-split=0.25")
         outcome = await cluster.finish()

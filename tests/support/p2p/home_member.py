@@ -1,6 +1,6 @@
 """Train in a swarm with default settings for ever. Print the number, digest and own samples of each step.
 
-python -m tests.support.p2p.home_member BOOTSTRAP
+python -m tests.support.p2p.home_member BOOTSTRAP WIDTH
 """
 
 import logging
@@ -12,16 +12,15 @@ import torch
 from hydra_node import Swarm, SwarmJob
 
 GLOBAL_BATCH = 24
-WIDTH = 400
 SECONDS_PER_SAMPLE = 0.02
 
 
-def train(bootstrap: str) -> None:
+def train(bootstrap: str, width: int) -> None:
     torch.set_num_threads(1)
     torch.manual_seed(0)
-    model = torch.nn.Linear(WIDTH, WIDTH)
+    model = torch.nn.Linear(width, width)
     optimizer = torch.optim.SGD(model.parameters(), lr=0.01)
-    data = torch.utils.data.TensorDataset(torch.randn(240, WIDTH))
+    data = torch.utils.data.TensorDataset(torch.randn(240, width))
     with Swarm.join(SwarmJob("at home", steps=10**6, global_batch=GLOBAL_BATCH, bootstrap=(bootstrap,))) as swarm:
         samples: list[int] = []
 
@@ -38,4 +37,4 @@ def train(bootstrap: str) -> None:
 
 if __name__ == "__main__":
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(process)d %(message)s")
-    train(sys.argv[1])
+    train(sys.argv[1], int(sys.argv[2]))

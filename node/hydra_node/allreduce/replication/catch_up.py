@@ -127,6 +127,7 @@ class CatchUp:
         """Install the snapshot that was downloaded from `sender`."""
         context = self._context
         replica = self._replica
+        log.info("downloaded the state before step %d in %.0f s", snapshot_log.step, self._transfer.duration)
         context.requested = None
         self._restore(snapshot_log.step, state)
         # A new incarnation has no vote until it is admitted again. Rolling back discards votes, so the old one could
