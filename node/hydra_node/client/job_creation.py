@@ -205,11 +205,12 @@ class JobCreation:
             )
             spec = await asyncio.to_thread(store, host.ipfs, draft, request.training, checks.append)
             self.provisional.add(spec.program)
+            links = self._links()._replace(max_lr=draft.max_lr)
             del draft  # its weights are about to be loaded again, as a trainer would load them
             release_freed_memory()
             await asyncio.to_thread(self._quote, spec, math.inf, 0)  # fail before the slow part
             report(Busy("waiting for the first gradient"))
-            plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, self._links(), request.spec)
+            plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, request.spec)
         release_freed_memory()
         price = await asyncio.to_thread(self._quote, plan.spec, plan.samples_per_s, plan.input_bytes)
         return self._review(plan._replace(spec=price.spec), price, checks[0], report), price

@@ -42,6 +42,7 @@ class Draft:
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
+        max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
     """
 
     module: nn.Module
@@ -54,6 +55,7 @@ class Draft:
     lengths: Counter[int] = field(default_factory=Counter)
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
+    max_lr: float = 0.0
 
 
 def store_samples(

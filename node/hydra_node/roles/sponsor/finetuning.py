@@ -110,6 +110,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         lengths=lengths,
         targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
         files=files,
+        max_lr=0.0 if options.lr else defaults.short_job_lr,
     )
 
 

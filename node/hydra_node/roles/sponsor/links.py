@@ -23,10 +23,17 @@ INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients int
 
 
 class Links(NamedTuple):
-    """The trainers' network, and the local steps that the sponsor has asked for, if any; 1 is synchronous."""
+    """The trainers' network, and how a job may be adapted to it.
+
+    Attributes:
+        kind: Where the trainers are.
+        local_steps: Those that the sponsor has asked for, if any; 1 is synchronous.
+        max_lr: How far local steps may raise the learning rate.
+    """
 
     kind: Literal["home", "lan"] = "lan"
     local_steps: int | None = None
+    max_lr: float = 0.0
 
     def adapt(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec:
         """Return the version of a synchronous float32 spec that suits these links.
@@ -39,18 +46,18 @@ class Links(NamedTuple):
             InvalidSpecError: The requested local steps do not suit the job.
         """
         if self.kind == "lan":
-            return with_local_steps(spec, self.local_steps or 1)
+            return with_local_steps(spec, self.local_steps or 1, self.max_lr)
         step_seconds = spec.global_batch / spec.min_trainers / samples_per_s
         if not self.local_steps and step_seconds >= COMPUTE_RATIO * exchange_seconds(spec):
             return spec
         spec = spec.replace(codec="int4")
         if self.local_steps:
-            return with_local_steps(spec, self.local_steps)
+            return with_local_steps(spec, self.local_steps, self.max_lr)
         wanted = max(MIN_LOCAL_STEPS, math.ceil(COMPUTE_RATIO * exchange_seconds(spec) / step_seconds))
         most = min(wanted, MAX_LOCAL_STEPS, spec.steps // MIN_OUTER_STEPS, MAX_GLOBAL_BATCH // spec.global_batch)
         # Equal outer steps add the fewest samples to the job.
         outer_steps = math.ceil(spec.steps / max(1, most))
-        return with_local_steps(spec, math.ceil(spec.steps / outer_steps))
+        return with_local_steps(spec, math.ceil(spec.steps / outer_steps), self.max_lr)
 
 
 def exchange_seconds(spec: TrainingSpec) -> float:
@@ -59,7 +66,7 @@ def exchange_seconds(spec: TrainingSpec) -> float:
     return LATENCY_SECONDS + max(uplink_seconds, relay_seconds(spec))
 
 
-def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
+def with_local_steps(spec: TrainingSpec, count: int, max_lr: float = 0.0) -> TrainingSpec:
     """Group a synchronous spec's steps into outer steps of `count`, rounding the last one up to full size."""
     if count == 1:
         # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
@@ -75,6 +82,10 @@ def with_local_steps(spec: TrainingSpec, count: int) -> TrainingSpec:
     steps = math.ceil(spec.steps / count)
     if not isinstance(spec.optimizer, SgdSpec):
         fields["optimizer"] |= {"eps": max(spec.optimizer.eps, INNER_EPS), "beta1": INNER_BETA1}
+        # Each trainer's AdamW divides by the noise of its own gradients, which is sqrt(n) times that of the whole
+        # batch. At the same rate, the mean of their updates would be that much shorter than a synchronous one.
+        compensated = min(max_lr, spec.optimizer.lr * math.sqrt(spec.min_trainers))
+        fields["optimizer"]["lr"] = max(spec.optimizer.lr, float(f"{compensated:.1e}"))
     changes = {
         "steps": steps,
         "global_batch": spec.global_batch * count,

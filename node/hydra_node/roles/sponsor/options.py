@@ -277,8 +277,8 @@ def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> Trainin
 def _batch_for_trainers(trainers: int, defaults: Defaults, samples: float) -> int:
     """Return the batch that keeps this many trainers efficient, as far as a job of so many `samples` allows.
 
-    A handful of samples takes almost as long as a dozen, because of padding and the cost of reading the weights. If
-    more trainers only divided the same batch, each would add less than the one before.
+    Every local batch pays for padding and for reading the weights. If more trainers only divided the same batch, each
+    would add less than the one before, until there were no samples left for the next.
     """
     efficient = trainers * defaults.batch // DEFAULT_TRAINERS
     return min(efficient, MAX_DEFAULT_BATCH, int(samples / MIN_STEPS_OF_LARGER_BATCH))

@@ -65,6 +65,20 @@ def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, row
     assert fields["steps"] * batch == FROM_SCRATCH.epochs * rows
 
 
+@pytest.mark.parametrize(
+    ("links", "lr"),
+    [
+        (Links("home", max_lr=0.01), 0.002),
+        (Links("home", max_lr=0.0015), 0.0015),
+        (Links("home"), 0.001),
+        (Links("lan", max_lr=0.01), 0.001),
+    ],
+)
+def test_local_steps_raise_the_learning_rate_only_as_far_as_allowed(links: Links, lr: float) -> None:
+    spec = apply_overrides(SPEC.replace(min_trainers=4), {"optimizer": {"name": "adamw", "lr": 0.001}})
+    assert chosen(links, 50, spec).optimizer.lr == lr
+
+
 def test_throughput_includes_the_inner_optimizer() -> None:
     """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
     program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
