@@ -3,13 +3,17 @@
 A heterogeneous cluster (`harness.virtual_cluster`) runs 400 steps per scenario and seed, including 20 of
 warmup. All contenders see the same machines and random draws, and only the telemetry that real workers report. The
 table shows mean step time relative to an oracle that knows each step's costs, and for `rl` the paired ratio to
-`waterfill`. Intervals are 95% bootstrap intervals over seeds.
+its rivals. Intervals are 95% bootstrap intervals over seeds. `no_network` is `rl` with all weights at zero: it keeps
+the estimator, the forecast of periodic load and every rule.
+
+The `job_` cases have the sizes of real jobs, with micro-batches and no warmup. The oracle ignores micro-batches.
 
 The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """
 
 import argparse
-from collections.abc import Callable
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,116 +21,72 @@ import numpy as np
 from safetensors.numpy import load_file
 
 from benchmarks.support import result
-from harness.virtual_cluster import SCENARIOS, Cluster, Costs
-from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
-from hydra_node.batching.hedge import Hedge
-from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
-from hydra_node.batching.residual import Residual
-from hydra_node.batching.water_filling import ABSENT, round_sizes, water_fill_fractional
+from harness.virtual_cluster import LOCAL_STEPS, SCENARIOS, Cluster, Scenario
+from hydra_node.batching.arrays import FloatArray
+from hydra_node.batching.learned import Learned, Weights, pretrained_weights
+from hydra_node.batching.planner import POLICIES
+from hydra_node.batching.policy import BatchPolicy
+from hydra_node.batching.water_filling import Batch
 
-STEPS = 400
-WARMUP_STEPS = 20
-MICRO_BATCH = 8
-THROUGHPUT_DECAY = 0.9
+CONTENDERS = ("equal", "waterfill", "no_network", "rl")
+RIVALS = ("waterfill", "no_network")
 
 
-class Throughput(BatchPolicy):
-    """Local batches proportional to recent throughput, overhead included. Unobserved workers get the mean."""
+@dataclass(frozen=True, slots=True)
+class Size:
+    """The dimensions of a simulated job. Its first `warmup` steps are not timed."""
 
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        super().__init__(shape)
-        self._samples = np.zeros(shape)
-        self._seconds = np.zeros(shape)
-
-    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
-        super().observe(samples, compute, overhead, send)
-        seconds = compute + overhead + np.nan_to_num(send)
-        worked = (samples > 0) & (seconds > 0)
-        self._samples = np.where(worked, THROUGHPUT_DECAY * self._samples + samples, self._samples)
-        self._seconds = np.where(worked, THROUGHPUT_DECAY * self._seconds + seconds, self._seconds)
-
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        known = self._seconds > 0
-        speed = self._samples / np.where(known, self._seconds, 1.0)
-        counts = known.sum(axis=-1, keepdims=True)
-        average = np.where(counts > 0, speed.sum(axis=-1, keepdims=True) / np.maximum(counts, 1), 1.0)
-        return round_sizes(total, np.where(present, np.where(known, speed, average), 0.0))
+    workers: int
+    batch: Batch
+    steps: int = 400
+    warmup: int = 20
 
 
-class StaticProfile(WaterFill):
-    """Water-filling with costs frozen after the first ten steps."""
-
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        super().__init__(shape)
-        self._steps_left = 10
-
-    def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
-        if self._steps_left:
-            self._steps_left -= 1
-            super().observe(samples, compute, overhead, send)
+def fine_tuning(samples: int, micro_batch: int) -> Size:
+    """Return the size of a job of six trainers, which together compute `samples` in each local step."""
+    return Size(6, Batch(samples * LOCAL_STEPS, micro_batch, LOCAL_STEPS), steps=20, warmup=0)
 
 
-class RiskMargin(BatchPolicy):
-    """Water-filling with one standard deviation on top of each worker's mean overhead."""
-
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        log_cost, mean, newest = self.costs.expected()
-        overhead = np.where(present, mean + newest.std(axis=-2), ABSENT)
-        return round_sizes(total, water_fill_fractional(total, overhead, np.exp(log_cost), self.costs.limit))
-
-
-class SampleAverage(BatchPolicy):
-    """Sample average approximation over the last 60 overheads. It may leave workers idle."""
-
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        super().__init__(shape)
-        self._hedge = Hedge(shape)
-
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        log_cost, mean, newest = self.costs.expected()
-        hedged = self._hedge.plan(
-            total, present, overheads=newest, mean=mean, per_sample=np.exp(log_cost), limit=self.costs.limit
-        )
-        return round_sizes(total, hedged.sizes)
-
-
-def pulled(costs: Costs, total: int) -> IntArray:
-    """Model a zero-cost work queue from which idle workers pull micro-batches. Half of a worker's overhead precedes its
-    first micro-batch; the other half follows its last and is not planned for."""
-    size = MICRO_BATCH
-    begins = np.where(costs.present, costs.overhead / 2, ABSENT)
-    return size * round_sizes(
-        total // size, water_fill_fractional(total / size, begins, size * costs.per_sample, costs.limit)
-    )
-
-
-POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {
-    "equal": Equal,
-    "static": StaticProfile,
-    "throughput": Throughput,
-    "waterfill": WaterFill,
-    "risk": RiskMargin,
-    "saa": SampleAverage,
-    "rl": Residual,
+EQUAL_HOMES = replace(SCENARIOS["identical_local"], per_sample=0.05)
+UNEQUAL_HOMES = replace(SCENARIOS["local_steps"], per_sample=0.05)
+OWNED_HOMES = replace(UNEQUAL_HOMES, burst=0.02, churn=0.01)
+JOBS = {
+    "job_equal_48_8": (EQUAL_HOMES, fine_tuning(48, 8)),
+    "job_equal_32_4": (EQUAL_HOMES, fine_tuning(32, 4)),
+    "job_equal_32_1": (EQUAL_HOMES, fine_tuning(32, 1)),
+    "job_unequal_48_8": (UNEQUAL_HOMES, fine_tuning(48, 8)),
+    "job_unequal_32_1": (UNEQUAL_HOMES, fine_tuning(32, 1)),
+    "job_owners_48_4": (OWNED_HOMES, fine_tuning(48, 4)),
+    "job_pair_64_16": (SCENARIOS["mix"], Size(2, Batch(64, 16), steps=200, warmup=0)),
 }
-CONTENDERS = ("equal", "static", "throughput", "waterfill", "risk", "saa", "pull", "rl", "oracle")
 
 
-def run(contender: str, scenarios: list[str], seeds: range, workers: int, batch: int) -> dict[str, FloatArray]:
+def make_policy(contender: str, shape: tuple[int, int], weights: Weights) -> BatchPolicy:
+    if contender == "no_network":
+        return Learned(shape, {name: np.zeros_like(value) for name, value in weights.items()})
+    if contender == "rl":
+        return Learned(shape, weights)
+    return POLICIES[contender](shape)
+
+
+def run(
+    contender: str, scenarios: Mapping[str, Scenario], seeds: range, size: Size, weights: Weights
+) -> dict[str, FloatArray]:
     """Return the mean step time relative to the oracle, by scenario and seed."""
-    cluster = Cluster([SCENARIOS[name] for name in scenarios for _ in seeds], [*seeds] * len(scenarios), workers, batch)
-    policy = POLICIES[contender]((len(scenarios) * len(seeds), workers)) if contender in POLICIES else None
-    spent = np.zeros(len(scenarios) * len(seeds))
-    least = np.zeros_like(spent)
-    for step in range(STEPS):
+    episodes = [scenario for scenario in scenarios.values() for _ in seeds]
+    batch = size.batch
+    # The cluster counts the samples of one local step.
+    cluster = Cluster(episodes, [*seeds] * len(scenarios), size.workers, batch.total // batch.inner_steps)
+    policy = make_policy(contender, (len(episodes), size.workers), weights)
+    spent, least = np.zeros((2, len(episodes)))
+    for step in range(size.steps):
         costs = cluster.costs
-        best = costs.best_seconds(batch)
-        shares = pulled(costs, batch) if policy is None else policy.plan(batch, costs.present)
-        seconds, seen = cluster.step(shares)
-        if policy is not None:
-            policy.observe(shares, seen.compute, seen.overhead, seen.send)
-        if step >= WARMUP_STEPS:
-            spent, least = spent + (best if contender == "oracle" else seconds), least + best
+        computed = batch.padded(policy.plan(batch, costs.present))
+        seconds, seen = cluster.step(computed / batch.inner_steps)
+        policy.observe(computed, seen.compute, seen.overhead, seen.send)
+        if step >= size.warmup:
+            spent += seconds
+            least += costs.best_seconds(cluster.total)
     return dict(zip(scenarios, (spent / least).reshape(len(scenarios), len(seeds)), strict=True))
 
 
@@ -156,10 +116,10 @@ def row(case: str, contender: str, metric: str, values: FloatArray) -> dict[str,
 
 def show(scenarios: list[str], contenders: list[str], ratios: dict[str, dict[str, FloatArray]]) -> None:
     """Print the means, and the paired ratios of `rl` to its baselines."""
-    rivals = [rival for rival in ("waterfill", "saa") if rival in contenders and "rl" in contenders]
-    print(f"{'scenario':14}" + "".join(f"{name:>11}" for name in contenders) + "".join(f"   rl/{r:16}" for r in rivals))
+    rivals = [rival for rival in RIVALS if rival in contenders and "rl" in contenders]
+    print(f"{'scenario':17}" + "".join(f"{name:>11}" for name in contenders) + "".join(f"   rl/{r:16}" for r in rivals))
     for scenario in scenarios:
-        line = f"{scenario:14}" + "".join(f"{ratios[name][scenario].mean():11.3f}" for name in contenders)
+        line = f"{scenario:17}" + "".join(f"{ratios[name][scenario].mean():11.3f}" for name in contenders)
         for rival in rivals:
             paired = ratios["rl"][scenario] / ratios[rival][scenario]
             low, high = interval(paired)
@@ -169,22 +129,28 @@ def show(scenarios: list[str], contenders: list[str], ratios: dict[str, dict[str
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--scenarios", nargs="+", choices=list(SCENARIOS), default=list(SCENARIOS))
+    parser.add_argument("--scenarios", nargs="+", choices=[*SCENARIOS, *JOBS], default=[*SCENARIOS, *JOBS])
     parser.add_argument("--policies", nargs="+", choices=CONTENDERS, default=list(CONTENDERS))
-    parser.add_argument("--seeds", default="0:20", help="START:STOP; the default seeds were not used in training")
+    parser.add_argument(
+        "--seeds", default="0:20", help="START:STOP; seeds below 1000 were not used to develop the policy"
+    )
     parser.add_argument("--workers", type=int, default=8)
     parser.add_argument("--batch", type=int, default=0, help="global batch size (default: 64 per worker)")
     parser.add_argument("--weights", type=Path, help="weights of the rl policy (default: the bundled ones)")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
-    if options.weights is not None:
-        weights = load_file(options.weights)
-        POLICIES["rl"] = lambda shape: Residual(shape, weights)
-    first, last = map(int, options.seeds.split(":"))
-    batch = options.batch or 64 * options.workers
-    ratios = {
-        name: run(name, options.scenarios, range(first, last), options.workers, batch) for name in options.policies
-    }
+    weights = load_file(options.weights) if options.weights else pretrained_weights()
+    seeds = range(*map(int, options.seeds.split(":")))
+    usual_size = Size(options.workers, Batch(options.batch or 64 * options.workers))
+    # Scenarios of one size are simulated together, which is much faster.
+    by_size: dict[Size, dict[str, Scenario]] = {}
+    for case in options.scenarios:
+        scenario, size = JOBS.get(case) or (SCENARIOS[case], usual_size)
+        by_size.setdefault(size, {})[case] = scenario
+    ratios: dict[str, dict[str, FloatArray]] = {name: {} for name in options.policies}
+    for size, scenarios in by_size.items():
+        for name in options.policies:
+            ratios[name] |= run(name, scenarios, seeds, size, weights)
     show(options.scenarios, options.policies, ratios)
     if options.json is not None:
         rows = [row(case, name, "ratio_to_oracle", ratios[name][case]) for case in options.scenarios for name in ratios]
@@ -192,7 +158,7 @@ def main() -> None:
             rows += [
                 row(case, "rl", f"ratio_to_{rival}", ratios["rl"][case] / ratios[rival][case])
                 for case in options.scenarios
-                for rival in ("waterfill", "saa")
+                for rival in RIVALS
                 if rival in ratios
             ]
         result.write(options.json, "batch_sizing", rows, ("numpy",), seeds=options.seeds, workers=options.workers)

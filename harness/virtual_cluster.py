@@ -14,9 +14,10 @@ from importlib import resources
 import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
-from hydra_node.batching.water_filling import ABSENT
 
 CLIFF = 5.0  # slowdown when a local batch does not fit in memory
+LOCAL_STEPS = 50
+ABSENT = 1e9  # the overhead, in seconds, of a worker that has left
 
 _CONTENTION = 3.0
 _SPIKE = 0.5
@@ -24,7 +25,6 @@ _TIMER_NOISE = 0.02
 _DRIFT_MEMORY = 0.98
 _BURST_END_RATE = 0.05
 _REJOIN_RATE = 0.03
-_LOCAL_STEPS = 50
 _UPLOAD_MEGABITS = 16.0
 _UPLINK_MEGABITS_PER_SECOND = (3.0, 20.0)
 
@@ -46,6 +46,7 @@ class Scenario:
     identical: bool = False  # equal machines and links
     local: bool = False  # outer steps of local steps, with an upload over a home link
     unreported: float = 0.0  # fraction of the local overhead that is reported as compute time
+    per_sample: float = 0.002  # seconds, on the median machine
 
 
 SCENARIOS = {
@@ -159,8 +160,8 @@ class Cluster:
         }
         normal, uniform = self._noise.next()
         varied = 1.0 - self._scenario["identical"]
-        inner_steps = np.where(self._scenario["local"] > 0, _LOCAL_STEPS, 1)
-        self._speed = inner_steps * 0.002 * np.exp(0.8 * varied * normal[0])
+        inner_steps = np.where(self._scenario["local"] > 0, LOCAL_STEPS, 1)
+        self._speed = inner_steps * self._scenario["per_sample"] * np.exp(0.8 * varied * normal[0])
         self._latency = 0.080 * np.exp(0.7 * varied * normal[1])
         self._drift = normal[2] * self._scenario["drift"] / math.sqrt(1 - _DRIFT_MEMORY**2)
         self._fixed = inner_steps * (0.010 + 0.040 * np.where(varied, uniform[0], uniform[0][:, :1]))
@@ -189,7 +190,7 @@ class Cluster:
         self._step = 0
         self._timers, self.costs = self._draw(*self._noise.next())
 
-    def _draw(self, normal: FloatArray, uniform: FloatArray, ahead: int = 0) -> tuple[FloatArray, Costs]:
+    def _draw(self, normal: FloatArray, uniform: FloatArray) -> tuple[FloatArray, Costs]:
         scenario = self._scenario
         busy = (self._step + self._phase) % self._period < self._period / 4
         contended = self._bursting | (busy & (scenario["periodic"] > 0))
@@ -197,18 +198,13 @@ class Cluster:
         per_sample = self._speed * np.exp(self._drift + 0.03 * normal[0]) * np.where(contended, _CONTENTION, 1.0) * hot
         latency = self._latency * np.exp(scenario["jitter"] * normal[1]) + _SPIKE * (uniform[0] < scenario["spikes"])
         noise = recorded_noise()
-        replayed = noise[:, self._recording, self._trainer, (self._offset + self._step + ahead) % noise.shape[-1]]
+        replayed = noise[:, self._recording, self._trainer, (self._offset + self._step) % noise.shape[-1]]
         slower, delayed = np.where(scenario["recorded"] > 0, replayed, 1.0)
         overhead = np.where(self._present, self._fixed * delayed + latency, ABSENT)
         costs = Costs(overhead, latency * scenario["local"], per_sample * slower, self._limit, self._present.copy())
         return np.exp(_TIMER_NOISE * normal[2:4]), costs
 
-    def resample_costs(self, rng: np.random.Generator) -> Costs:
-        """Resample the next step's costs with the same machine state, and new noise or a later recorded step."""
-        shape = self._speed.shape
-        return self._draw(rng.standard_normal((4, *shape)), rng.random((1, *shape)), int(rng.integers(1, 4)))[1]
-
-    def step(self, sizes: IntArray) -> tuple[FloatArray, Measurements]:
+    def step(self, sizes: FloatArray | IntArray) -> tuple[FloatArray, Measurements]:
         """Simulate one step; return its duration per episode and the workers' measurements."""
         costs = self.costs
         own = costs.seconds(sizes)

@@ -34,6 +34,7 @@ from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat, measu
 from hydra_node.allreduce.tensor.vectors import DTYPE, MAX_CHUNKS, MIN_CHUNK
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.water_filling import Batch
 from hydra_node.p2p.dht.records import MAX_PUBLISHERS
 from hydra_node.p2p.errors import FrameTooLargeError
 from hydra_node.p2p.transport.frames import MessageHeader, MessageType, encode_head
@@ -182,7 +183,7 @@ class Swarm:
         sends = {name: self._job.size / device.up for name, device in devices.items()}
         waits, telemetry = dict(sends), dict[str, Telemetry]()
         for _ in range(HISTORY_STEPS):
-            sizes = self._planner.plan(self._job.samples * self._members, tuple(devices), telemetry).sizes
+            sizes = self._planner.plan(Batch(self._job.samples * self._members), tuple(devices), telemetry)
             seconds = {name: size * devices[name].per_sample for name, size in sizes.items()}
             telemetry = {name: Telemetry(sizes[name], seconds[name], waits[name], 0.0, sends[name]) for name in sizes}
             step = max(seconds[name] + sends[name] for name in sizes)
@@ -362,7 +363,7 @@ class Swarm:
 
     def _plan(self, step: int, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]) -> dict[str, Ranges]:
         total = self._job.samples * self._members
-        shares = self._planner.plan(total, members, telemetry).sizes
+        shares = self._planner.plan(Batch(total), members, telemetry)
         ends = itertools.accumulate(shares.values(), initial=step * total)
         return {
             name: ((start, start + share),) if share else ()

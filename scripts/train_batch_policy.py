@@ -1,224 +1,199 @@
-"""Train the batch policy network: `python scripts/train_batch_policy.py --seed 1 --out weights.safetensors`.
+"""Train the batch policy's network: `python -m scripts.train_batch_policy --out weights.safetensors`.
 
-Policy gradient in a simulator with known costs. Each round rolls out the current policy in every scenario and stores
-the observations with several cost samples each. The network is then trained on the rollouts of all rounds. Step time is
-differentiable in the batch sizes, so their gradient is pathwise. Excluding a worker is discrete and uses REINFORCE
-with a leave-one-out baseline (Kool, van Hoof and Welling, Buy 4 REINFORCE samples, get a baseline for free, 2019).
-
-The learning curve (mean step time relative to the oracle, per round and scenario) is written next to the weights.
-Takes about a minute on one core.
+The policy runs random jobs (`harness.random_swarms`) under all of its rules. In each step, the simulator also scores a
+few random variations of the network's actions under the same conditions, and the network moves toward the better ones.
+This is REINFORCE with the other variations as the baseline (Kool, van Hoof and Welling, Buy 4 REINFORCE samples, get a
+baseline for free, 2019). It needs no derivative of the plan, so micro-batches and turns count as they really are.
 """
 
 import argparse
-import datetime
-import json
-import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 import torch
-from safetensors.numpy import save_file
+from safetensors.numpy import load_file, save_file
 
-from harness.virtual_cluster import CLIFF, SCENARIOS, Cluster
-from hydra_node.batching.arrays import FloatArray
-from hydra_node.batching.residual import EXCLUDE_THRESHOLD, FEATURES, MIN_SIZE, Residual, apply_corrections, corrections
-from hydra_node.batching.water_filling import round_sizes
+from harness.random_swarms import RandomSwarms, random_job
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, swarm_mean
+from hydra_node.batching.learned import Action, Learned, Observation, network
+from hydra_node.batching.policy import PAY_DECAY
 
-HIDDEN = 32
-SHAPES = {
-    "own": (FEATURES, HIDDEN),
-    "own_bias": (HIDDEN,),
-    "mixed": (HIDDEN, HIDDEN),
-    "others": (HIDDEN, HIDDEN),
-    "mixed_bias": (HIDDEN,),
-    "out": (HIDDEN, 2),
-    "direct": (FEATURES, 2),
-    "out_bias": (2,),
-}
+FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 43, 13, 6, 64
 
-FIRST_SEED = 2**32
-"""Training uses cluster seeds from this value up; lower seeds are reserved for evaluation."""
+# The reward, in units of a usual step's time.
+PAY_WEIGHT = 0.12  # of the squared lead of a machine over its equals, measured in the pay of one step
+MAX_LEAD = 4.0  # beyond which the penalty grows only linearly
+IDLE_WEIGHT = 0.02  # of the fraction of workers that go unmeasured
 
-STEPS = 400
-SUBSAMPLE = 5
-"""Train on every fifth step, because consecutive steps are highly correlated."""
-EARLY_STEPS = 20
-"""Train on each of these first steps too, because a job with local steps may have no others."""
-COST_SAMPLES = 4
-ACTION_SAMPLES = 4
-LOGIT_SCALE = 4.0
-ENTROPY_COEF = 0.003
-BOUND_COEF = 0.1
-LEARNING_RATE = 3e-3
+# See `Job._misjudgment`. The tolerances are errors of a log cost.
+NEGLECT_WEIGHT, NEGLECT_TOLERANCE = 0.45, 0.1
+OVERRATING_WEIGHT, OVERRATING_TOLERANCE = 0.03, 0.3
 
-ROUNDS = ((8, 6, 20), (4, 4, 5), (2, 4, 5), (16, 3, 5), (32, 2, 10), (8, 6, 20))
-"""(workers, episodes per scenario, epochs) of each round, starting with medium-sized clusters."""
+JOBS = 32  # that run side by side, so that consecutive updates see different ones
+WORKERS_PER_JOB = 1024  # in all of its swarms together
+JOB_STEPS = (20, 20, 20, 50, 50, 80, 200)
+PAIRS = 2  # of opposite variations
+EXPLORATION = (0.06, 0.03)  # their standard deviation in the first and in the last update
+MAX_ADVANTAGE = 3.0
+ENTROPY_WEIGHT = 0.0015
+LEARNING_RATE = 1e-3
+REPORT_EVERY = 1000
 
 
-@dataclass(frozen=True, slots=True)
-class Rollouts:
-    """Training data of shape (steps, workers, ...); costs have an extra leading axis of noise samples."""
+class Learner(Learned):
+    """The policy, which keeps its latest observation and the differentiable actions for it."""
 
-    total: int
-    features: torch.Tensor
-    baseline: torch.Tensor
-    low: torch.Tensor
-    high: torch.Tensor
-    excludable: torch.Tensor
-    limit: torch.Tensor
-    present: torch.Tensor
-    overhead: torch.Tensor
-    per_sample: torch.Tensor
-    memory: torch.Tensor
-    best: torch.Tensor
+    observation: Observation
+    actions: torch.Tensor
+
+    def act(self, observation: Observation) -> FloatArray:
+        assert self._weights is not None
+        inputs = (torch.from_numpy(array.astype(np.float32, order="C")) for array in observation.inputs())
+        self.observation = observation
+        self.actions = torch.stack(network(self._weights, *inputs))
+        return self.actions.detach().double().numpy()
 
 
-def collect(
-    weights: Mapping[str, Any], workers: int, episodes: int, rng: np.random.Generator
-) -> tuple[Rollouts, dict[str, float]]:
-    """Roll out a policy; return the data and the mean step time relative to the oracle, per scenario."""
-    total = 64 * workers
-    scenarios = [scenario for scenario in SCENARIOS.values() for _ in range(episodes)]
-    cluster = Cluster(scenarios, rng.integers(FIRST_SEED, 2**62, len(scenarios)).tolist(), workers, total)
-    policy = Residual((len(scenarios), workers), weights)
-    kept: list[tuple[FloatArray, ...]] = []
-    spent, oracle = np.zeros(len(scenarios)), np.zeros(len(scenarios))
-    for step in range(STEPS):
-        costs = cluster.costs
-        best = costs.best_seconds(total)
-        observation = policy.observation(total, costs.present)
-        change, exclude = corrections(weights, observation.features, costs.present.astype(np.float64))
-        if 0 < step < EARLY_STEPS or step % SUBSAMPLE == 1:
-            draws = [costs, *(cluster.resample_costs(rng) for _ in range(COST_SAMPLES - 1))]
-            kept.append(
-                (
-                    observation.features,
-                    observation.baseline,
-                    observation.low,
-                    observation.high,
-                    observation.excludable.astype(np.float64),
-                    observation.limit,
-                    costs.present.astype(np.float64),
-                    np.stack([drawn.overhead for drawn in draws]),
-                    np.stack([drawn.per_sample for drawn in draws]),
-                    costs.limit,
-                    best[:, None],
-                )
-            )
-        sizes = policy.assign(round_sizes(total, apply_corrections(observation, change, exclude)), costs.present)
-        seconds, seen = cluster.step(sizes)
-        policy.observe(sizes, seen.compute, seen.overhead, seen.send)
-        if step >= 20:
-            spent, oracle = spent + seconds, oracle + best
-    axes = (0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0)
-    parts = [
-        torch.from_numpy(np.concatenate([step[index] for step in kept], axis=axis).astype(np.float32))
-        for index, axis in enumerate(axes)
-    ]
-    ratios = (spent / oracle).reshape(len(SCENARIOS), episodes).mean(axis=1)
-    return Rollouts(total, *parts), dict(zip(SCENARIOS, ratios.round(4).tolist(), strict=True))
+class Job:
+    """One random job, which many swarms run at once."""
+
+    def __init__(self, weights: dict[str, torch.Tensor], rng: np.random.Generator) -> None:
+        batch, workers = random_job(rng)
+        shape = (WORKERS_PER_JOB // workers, workers)
+        self.steps_left = int(rng.choice(JOB_STEPS))
+        self._swarms = RandomSwarms(batch, shape, rng)
+        self._policy = Learner(shape, weights)
+        self._lead = np.zeros(shape)
+        self._durations: list[FloatArray] = []
+
+    def step(self, exploration: float) -> torch.Tensor:
+        """Run one step, and return a loss whose gradient is the policy gradient."""
+        swarms = self._swarms
+        swarms.advance()
+        sizes = self._policy.plan(swarms.batch, swarms.present)
+        self._durations = [*self._durations[-8:], swarms.duration(sizes)]
+        loss = self._loss(exploration) + self._misjudgment()
+        self._lead = self._lead_after(sizes)
+        self._policy.observe(*swarms.run(sizes))
+        self.steps_left -= 1
+        return loss
+
+    def _loss(self, exploration: float) -> torch.Tensor:
+        """Score variations of the latest actions.
+
+        The two of a pair rest the same workers and have opposite noise on the other actions. So their difference shows
+        the effect of the noise alone, and their mean that of resting.
+        """
+        continuous = self._policy.actions[: Action.REST, None]
+        resting = torch.distributions.Bernoulli(logits=self._policy.actions[Action.REST], validate_args=False)
+        rests = resting.sample((PAIRS,))
+        noise = torch.randn(len(continuous), *rests.shape)
+        variations = [torch.cat([continuous.detach() + sign * exploration * noise, rests[None]]) for sign in (1, -1)]
+        sizes = self._policy.observation.sizes(torch.stack(variations, dim=1).double().numpy())
+        plus, minus = torch.from_numpy(self._penalty(sizes)).float()[..., None]
+
+        slope = ((plus - minus) / (2 * exploration)).clip(-MAX_ADVANTAGE, MAX_ADVANTAGE)
+        of_pair = (plus + minus) / 2
+        excess = (of_pair - of_pair.mean(0)).clip(-MAX_ADVANTAGE, MAX_ADVANTAGE) * PAIRS / (PAIRS - 1)
+        loss = slope * (noise * continuous).sum(0) + excess * resting.log_prob(rests)
+        # Without the entropy bonus, the policy stops trying rests before it has learned whom they suit.
+        return ((loss - ENTROPY_WEIGHT * resting.entropy()) * torch.from_numpy(self._swarms.present)).mean()
+
+    def _misjudgment(self) -> torch.Tensor:
+        """Penalize neglecting a machine that lags behind its equals, and rating any machine as far too fast.
+
+        Such a machine gets next to nothing, or as much as is allowed. No small variation changes that, so the reward
+        alone would never lead out of these states.
+        """
+        swarms, actions = self._swarms, self._policy.actions
+        error = torch.from_numpy(self._policy.observation.log_cost - swarms.log_cost) + actions[Action.COST]
+
+        def relative_to(workers: BoolArray) -> torch.Tensor:
+            mask = torch.from_numpy(workers)
+            mean = (mask * error).sum(-1, keepdim=True) / mask.sum(-1, keepdim=True).clip(1)
+            return mask * (error - mean)
+
+        equal = swarms.equal & swarms.present
+        lag = torch.from_numpy(equal * (-self._lead).clip(0.0, MAX_LEAD))
+        underrating = (relative_to(equal) - NEGLECT_TOLERANCE).relu()
+        resting = torch.nn.functional.softplus(actions[Action.REST])
+        # Equal machines may have to rest in rotation, so a lag of one step is no reason against it.
+        neglect = lag * underrating + (lag - 1).relu() * resting / 4
+        overrating = (-relative_to(swarms.present) - OVERRATING_TOLERANCE).relu()
+        return (NEGLECT_WEIGHT * neglect + OVERRATING_WEIGHT * overrating).mean()
+
+    def _penalty(self, sizes: IntArray) -> FloatArray:
+        """Return the negative reward of plans (..., swarms, workers) for this step."""
+        time = self._swarms.duration(sizes) / np.median(self._durations, axis=0)
+        lead = np.abs(self._lead_after(sizes))
+        unfairness = (lead**2 - np.maximum(lead - MAX_LEAD, 0.0) ** 2).sum(axis=-1)
+        idle = (sizes == 0).mean(axis=-1)
+        penalty: FloatArray = time + PAY_WEIGHT * unfairness + IDLE_WEIGHT * idle
+        return penalty
+
+    def _lead_after(self, sizes: IntArray) -> FloatArray:
+        """Return how far each machine would be ahead of its equals. The policy is not told which those are."""
+        equal = self._swarms.equal & self._swarms.present
+        deserved = swarm_mean(sizes, equal)
+        # Machines that get next to nothing would otherwise dominate the reward.
+        pay_of_a_step = np.maximum(deserved, self._swarms.batch.total / sizes.shape[-1] / 3)
+        return equal * (PAY_DECAY * self._lead + (sizes - deserved) / pay_of_a_step)
 
 
-def loss(weights: Mapping[str, torch.Tensor], steps: Rollouts, chosen: torch.Tensor) -> torch.Tensor:
-    """Return the minibatch's mean step time relative to the oracle, with the policy gradient attached."""
-    present, baseline = steps.present[chosen], steps.baseline[chosen]
-    change, exclude = corrections(weights, steps.features[chosen], present)
-    excludable = steps.excludable[chosen] * present
-    bounded = change.clip(steps.low[chosen], steps.high[chosen])
-    targets = ((baseline + MIN_SIZE) * bounded.exp() - MIN_SIZE).clip(0.0) * present
-    exclusion = torch.distributions.Bernoulli(logits=LOGIT_SCALE * (exclude - EXCLUDE_THRESHOLD))
-    excluded = exclusion.sample((ACTION_SAMPLES,))
-    kept = targets * (1.0 - excluded * excludable)
-    kept = torch.where(kept.sum(-1, keepdim=True) >= 1.0, kept, targets)
-    sizes = steps.total * kept / kept.sum(-1, keepdim=True).clip(1e-3)
-    for _ in range(2):
-        sizes = apply_limits(steps.limit[chosen], sizes)
-    overhead, per_sample = steps.overhead[:, None, chosen], steps.per_sample[:, None, chosen]
-    slower = torch.where(sizes > steps.memory[chosen] + 0.5, CLIFF, 1.0)
-    times = torch.where(sizes > MIN_SIZE, overhead + per_sample * sizes * slower, 0.0)
-    cost = (times.amax(-1) / steps.best[chosen, 0]).mean(0)
-    others = (cost.sum(0) - cost) / (ACTION_SAMPLES - 1)
-    reinforce = ((cost - others).detach() * (exclusion.log_prob(excluded) * excludable).sum(-1)).mean()
-    # Without an entropy bonus, the policy collapses early to never excluding a worker.
-    entropy = (exclusion.entropy() * excludable).sum(-1).mean()
-    # A clipped correction has no gradient of its own.
-    outside = BOUND_COEF * ((change - bounded) ** 2 * present).mean()
-    return cost.mean() + outside + (reinforce - reinforce.detach()) - ENTROPY_COEF * (entropy - entropy.detach())
-
-
-def apply_limits(limit: torch.Tensor, sizes: torch.Tensor) -> torch.Tensor:
-    """Redistribute samples above a worker's limit to workers with spare capacity, if any."""
-    over = (sizes - limit).clip(0.0)
-    room = torch.where(sizes < limit, sizes, 0.0)
-    together = room.sum(-1, keepdim=True)
-    moved = sizes - over + over.sum(-1, keepdim=True) * room / together.clip(1.0)
-    return torch.where(together > 1.0, moved, sizes)
-
-
-def train(weights: Mapping[str, torch.Tensor], data: Sequence[Rollouts], epochs: int) -> float:
-    """Train on all rollouts and return the mean cost of the last epoch."""
-    optimizer = torch.optim.Adam(weights.values(), lr=LEARNING_RATE)
-    minibatch_sizes = [1024 * 8 // steps.baseline.shape[1] for steps in data]
-    count = epochs * sum(len(steps.baseline) // size for steps, size in zip(data, minibatch_sizes, strict=True))
-    schedule = torch.optim.lr_scheduler.OneCycleLR(optimizer, LEARNING_RATE, total_steps=count + 1)
-    costs: list[float] = []
-    for _ in range(epochs):
-        minibatches = [
-            (steps, minibatch)
-            for steps, size in zip(data, minibatch_sizes, strict=True)
-            for minibatch in torch.randperm(len(steps.baseline)).split(size)
-            if len(minibatch) == size
-        ]
-        costs = []
-        for index in torch.randperm(len(minibatches)).tolist():
-            optimizer.zero_grad()
-            cost = loss(weights, *minibatches[index])
-            cost.backward()
-            torch.nn.utils.clip_grad_norm_(weights.values(), 1.0)
-            optimizer.step()
-            schedule.step()
-            costs.append(float(cost.detach()))
-    return float(np.mean(costs))
-
-
-def init_weights() -> dict[str, torch.Tensor]:
-    """Initialize hidden layers randomly and output layers to zero, so that the initial policy is water-filling."""
-    weights = {name: torch.zeros(shape) for name, shape in SHAPES.items()}
-    for name in ("own", "mixed", "others"):
-        weights[name] = torch.randn(SHAPES[name]) / SHAPES[name][0] ** 0.5
+def initial_weights() -> dict[str, torch.Tensor]:
+    """Return weights with which the policy is close to water-filling."""
+    weights = {
+        "own": torch.randn(FEATURES, HIDDEN) / FEATURES**0.5,
+        "own_bias": torch.zeros(HIDDEN),
+        "mixed": torch.randn(HIDDEN, HIDDEN) / HIDDEN**0.5,
+        "swarm": torch.randn(HIDDEN, HIDDEN) / HIDDEN**0.5,
+        "mixed_bias": torch.zeros(HIDDEN),
+        "cost": torch.zeros(HIDDEN, COST_OPTIONS),
+        "margin": torch.zeros(HIDDEN, MARGIN_OPTIONS),
+        "slack": torch.zeros(HIDDEN),
+        "slack_bias": torch.tensor([0.05]),
+        "rest": torch.zeros(HIDDEN),
+        "rest_bias": torch.tensor([-3.0]),
+    }
     return {name: value.requires_grad_() for name, value in weights.items()}
 
 
-def as_arrays(weights: Mapping[str, torch.Tensor]) -> dict[str, np.ndarray]:
-    return {name: value.detach().numpy().copy() for name, value in weights.items()}
+def train(updates: int, seed: int, out: Path, resume: Path | None) -> None:
+    """Train a new network or the one in `resume`, and save its weights to `out` as it goes."""
+    torch.manual_seed(seed)
+    rng = np.random.default_rng(seed)
+    weights = initial_weights()
+    if resume is not None:
+        weights = {name: torch.tensor(value, requires_grad=True) for name, value in load_file(resume).items()}
+    # A useful change is a few percent of a cost, but several units of a logit.
+    scales = {"cost": 0.15, "margin": 0.15, "slack": 0.05, "slack_bias": 0.05, "rest": 3.0}
+    groups = [{"params": [value], "lr": LEARNING_RATE * scales.get(name, 1.0)} for name, value in weights.items()]
+    optimizer = torch.optim.Adam(groups, betas=(0.95, 0.999), fused=True)
+    schedule = torch.optim.lr_scheduler.LambdaLR(optimizer, lambda update: 1 - update / updates)
+    jobs = [Job(weights, rng) for _ in range(JOBS)]
+    for update, exploration in enumerate(np.geomspace(*EXPLORATION, updates), start=1):
+        slot = update % JOBS
+        if not jobs[slot].steps_left:
+            jobs[slot] = Job(weights, rng)
+        optimizer.zero_grad()
+        jobs[slot].step(exploration).backward()
+        torch.nn.utils.clip_grad_norm_(weights.values(), 0.3)
+        optimizer.step()
+        schedule.step()
+        if update % REPORT_EVERY == 0 or update == updates:
+            save_file({name: value.detach().numpy() for name, value in weights.items()}, out)
+            print(f"update {update} of {updates}", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--updates", type=int, default=16_000)
     parser.add_argument("--out", type=Path, required=True)
+    parser.add_argument("--resume", type=Path, help="start from these weights")
     options = parser.parse_args()
     torch.set_num_threads(1)
-    torch.manual_seed(options.seed)
-    rng = np.random.default_rng([options.seed, FIRST_SEED])
-    weights = init_weights()
-    data: list[Rollouts] = []
-    curve = []
-    began = time.monotonic()
-    for workers, episodes, epochs in (*ROUNDS, (8, 8, 0)):
-        steps, ratios = collect(as_arrays(weights), workers, episodes, rng)
-        curve.append({"seconds": round(time.monotonic() - began), "workers": workers, "ratio_to_oracle": ratios})
-        print(json.dumps(curve[-1]), flush=True)
-        data.append(steps)
-        if epochs:
-            print("cost", round(train(weights, data, epochs), 4), "at", round(time.monotonic() - began), flush=True)
-            save_file(as_arrays(weights), options.out)
-    date = datetime.datetime.now(datetime.UTC).date().isoformat()
-    report = {"seed": options.seed, "date": date, "curve": curve}
-    options.out.with_suffix(".json").write_text(json.dumps(report, indent=1) + "\n")
+    train(options.updates, options.seed, options.out, options.resume)
 
 
 if __name__ == "__main__":

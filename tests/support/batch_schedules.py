@@ -8,6 +8,7 @@ from harness.virtual_cluster import recorded_noise
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
 from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.water_filling import Batch
 
 COMPUTE, OVERHEAD, SEND = range(3)
 
@@ -96,8 +97,8 @@ def run(schedule: Schedule, policy: str = "rl") -> tuple[IntArray, float]:
             planner, reports = BatchPlanner(policy), {}
         members = [machine for machine in members if online[machine]]
         members += [machine for machine in range(machines) if online[machine] and machine not in members]
-        plan = planner.plan(schedule.total, [str(machine) for machine in members], reports)
-        sizes[step, members] = list(plan.sizes.values())
+        plan = planner.plan(Batch(schedule.total), [str(machine) for machine in members], reports)
+        sizes[step, members] = list(plan.values())
 
         batch, delays = sizes[step], schedule.delays[:, step]
         work = schedule.unreported + (1 - schedule.unreported) * batch * machines / schedule.total

@@ -1,19 +1,17 @@
-"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
-
-With micro-batches of 8, a split of 17 and 15 samples takes half as long again as one of 16 and 16.
-"""
+"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step."""
 
 import math
 import operator
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 
 import numpy as np
 
 from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
+from hydra_node.batching.estimator import History
+from hydra_node.batching.learned import Learned
 from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
-from hydra_node.batching.residual import Residual
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
+from hydra_node.batching.water_filling import Batch
 from hydra_node.errors import HydraError
 
 # Consistency checks on the timings that workers report.
@@ -57,7 +55,9 @@ class TelemetryCheck(WorkerIndexed):
         unchanged = (self.factor > 1.0) & (missing > self._compute)
         inconsistent = ((missing > _UNEXPLAINED * cycle) | unchanged) & (self._compute > 0)
         flagged: BoolArray = inconsistent & (self.factor == 1.0)
-        self.factor = np.where(inconsistent, 1.0 + missing / np.where(inconsistent, self._compute, 1.0), 1.0)
+        factor = np.where(inconsistent, 1.0 + missing / np.where(inconsistent, self._compute, 1.0), 1.0)
+        # An idle step proves nothing. If it cleared the record, a liar would be believed again after every rest.
+        self.factor = np.where(self._compute > 0, factor, self.factor)
         self._compute = compute
         self._reported = compute + overhead
         return flagged
@@ -89,22 +89,13 @@ def median(values: FloatArray) -> float:
 # The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
 
 
-POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Residual}
+POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Learned}
 
 MAX_SPEEDUP = 64.0
 MAX_HEAD_START = 0.4  # of the median compute time
 _FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
-_FIRST_SHARE = 0.125  # of an equal share, for a newcomer: the whole swarm would wait if it turned out to be slow
 _MIN_SECONDS = 1e-6
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
-
-
-@dataclass(frozen=True, slots=True)
-class BatchPlan:
-    """Each member's local batch size and predicted duration in seconds for the next step."""
-
-    sizes: dict[str, int]
-    seconds: dict[str, float]
 
 
 class BatchPlanner:
@@ -125,16 +116,16 @@ class BatchPlanner:
         self._latest: dict[str, Telemetry] = {}
         self._check = TelemetryCheck((0,))
 
-    def plan(self, total: int, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> BatchPlan:
+    def plan(self, batch: Batch, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> dict[str, int]:
         """Split the next global batch among the members.
 
         Args:
-            total: Global batch size, in samples.
+            batch: The samples to divide.
             members: Peer IDs of the current members, starting with the leader.
             telemetry: Latest untrusted report by peer ID. A newcomer gets a small batch until it has reported.
 
         Returns:
-            Local batch sizes that sum to `total`, and their predicted durations.
+            Each member's local batch size. They sum to the global batch.
         """
         self._observe(telemetry)
         members = tuple(members)
@@ -145,17 +136,9 @@ class BatchPlanner:
             self._check.reindex(indices)
             self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
-        share = total / len(members)
-        unmeasured = np.isnan(self._policy.costs.log_cost)
-        cap = np.where(unmeasured & ~unmeasured.all(), _FIRST_SHARE, self._check.cap)
-        self._policy.costs.limit = np.minimum(self._policy.costs.limit, np.ceil(cap * share))
-        sizes = self._policy.plan(total, np.ones(len(members), dtype=bool))
-        self._check.largest = float(sizes.max()) / share
-        log_cost, overhead, _ = self._policy.costs.expected()
-        seconds = np.where(sizes > 0, overhead + np.exp(log_cost) * sizes, 0.0)
-        return BatchPlan(
-            dict(zip(members, sizes.tolist(), strict=True)), dict(zip(members, seconds.tolist(), strict=True))
-        )
+        sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool), self._check.cap)
+        self._check.largest = float(sizes.max() / sizes.mean())
+        return dict(zip(members, sizes.tolist(), strict=True))
 
     def _observe(self, telemetry: Mapping[str, Telemetry]) -> None:
         """Sanitize the reports not seen before and pass them to the policy."""
@@ -173,16 +156,21 @@ class BatchPlanner:
         usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute >= _MIN_SECONDS)
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
         flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait, send)
-        if flagged.any():
-            # Discard the estimates of workers caught misreporting.
-            self._policy.costs.reindex(np.where(flagged, -1, np.arange(len(flagged))))
+        self._policy.costs.forget(flagged)  # their estimates rest on false reports
         compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS))
         # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.
         head_start = MAX_HEAD_START * np.nan_to_num(median(compute))
-        overhead = np.maximum(overhead, median(overhead) - head_start)
-        send = np.where(send > 0, send, np.nan)
-        send = np.maximum(send, median(send) - head_start)
+        overhead = _clamp_delay(overhead, self._policy.costs.overheads, head_start)
+        send = _clamp_delay(np.where(send > 0, send, np.nan), self._policy.costs.sends, head_start)
         self._policy.observe(samples, compute, overhead, send)
+
+
+def _clamp_delay(seconds: FloatArray, history: History, head_start: float) -> FloatArray:
+    """Raise reported delays to at most `head_start` seconds below the swarm's median."""
+    # In a small swarm, this step's median may be one worker's pause, which must not be charged to the others.
+    typical = np.fmin(median(seconds), median(history.median()))
+    clamped: FloatArray = np.maximum(seconds, typical - head_start)
+    return clamped
 
 
 def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
@@ -190,35 +178,3 @@ def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
     per_sample = np.where(samples > 0, compute, np.nan) / np.maximum(samples, 1)
     clamped: FloatArray = np.maximum(compute, samples * (median(per_sample) / MAX_SPEEDUP))
     return clamped
-
-
-# Round local batches to whole micro-batches, because a partly filled one takes as long as a full one.
-
-
-MIN_SAVING = 0.1
-"""Of the step's time. Rounding moves pay between members, so it must be worth something."""
-
-
-def round_to_micro_batches(plan: BatchPlan, micro_batch: int) -> BatchPlan:
-    """Return the plan rounded by the largest remainder method, or unchanged if that would hardly shorten the step.
-
-    The total stays the same, nobody computes more micro-batches than before, and nobody loses all of their work.
-    """
-    rounded = dict(plan.sizes)
-    remainders = {member: size % micro_batch for member, size in plan.sizes.items() if size > micro_batch}
-    unassigned = sum(remainders.values())
-    for member in sorted(remainders, key=remainders.__getitem__, reverse=True):
-        extra = min(micro_batch, unassigned)
-        rounded[member] += extra - remainders[member]
-        unassigned -= extra
-
-    seconds_per_sample = {member: plan.seconds[member] / max(1, size) for member, size in plan.sizes.items()}
-
-    def durations(sizes: Mapping[str, int]) -> dict[str, float]:
-        padded = {member: micro_batch * math.ceil(size / micro_batch) for member, size in sizes.items()}
-        return {member: size * seconds_per_sample[member] for member, size in padded.items()}
-
-    before, after = durations(plan.sizes), durations(rounded)
-    if max(after.values()) < (1 - MIN_SAVING) * max(before.values()):
-        return BatchPlan(rounded, after)
-    return plan

@@ -1,97 +1,140 @@
 """The batch policy interface and the analytic policies."""
 
+import math
 from abc import ABC, abstractmethod
-from typing import final
+from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
+from hydra_node.batching.arrays import (
+    BoolArray,
+    FloatArray,
+    IntArray,
+    WorkerIndexed,
+    impute,
+    lower_median,
+    rank,
+    swarm_mean,
+)
 from hydra_node.batching.estimator import CostEstimator
-from hydra_node.batching.fairness import Fairness, take_turns
-from hydra_node.batching.water_filling import ABSENT, water_fill
+from hydra_node.batching.fairness import Turns
+from hydra_node.batching.water_filling import Batch, water_fill
 
-_SURPLUS_DECAY = 0.99
+PAY_DECAY = 0.99  # per step, of a difference in pay
+_FIRST_SHARE = 0.125  # of an equal share
+
+
+@dataclass(frozen=True, slots=True)
+class Bounds:
+    """The choice that a policy has in one step: each worker gets from `least` to `most` samples of the batch."""
+
+    batch: Batch
+    present: BoolArray
+    least: FloatArray
+    most: FloatArray
 
 
 class BatchPolicy(WorkerIndexed, ABC):
     """Base class of policies that split a global batch into local batches.
 
-    A subclass only proposes sizes. `plan` has the last word, so that no policy can leave a worker without work.
-
     Args:
         shape: `(..., workers)`, the shape of all array arguments and results. Leading axes index independent swarms.
+
+    Attributes:
+        surplus: How much more than an equal share each worker has recently had, in equal shares of one step.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self.costs = CostEstimator(shape)
-        self._idle_steps = np.zeros(shape, dtype=np.int64)
-        self._surplus = np.zeros(shape)  # recent samples above an equal share
+        self.turns = Turns(shape)
+        self.surplus = np.zeros(shape)
+        self._bounds: Bounds | None = None  # of the latest plan
 
     def observe(self, samples: IntArray, compute: FloatArray, overhead: FloatArray, send: FloatArray) -> None:
         """Update the policy from one step's measurements, in seconds; NaN marks a missing one.
 
         Args:
-            samples: Local batch sizes.
+            samples: Local batch sizes, including padding.
             compute: Time spent on those samples.
             overhead: Local time that does not depend on the batch size.
             send: Upload time of the previous contribution.
         """
-        self.costs.observe(samples, compute, overhead, send)
+        assert self._bounds is not None, "measurements follow a plan"
+        workers = self._bounds.present.sum(axis=-1, keepdims=True)
+        batch = self._bounds.batch
+        overhead = _overhead_of_all_local_steps(batch, samples, compute, overhead)
+        self.costs.observe(samples, compute, overhead, send, total=batch.total, workers=workers)
 
-    @final
-    def plan(self, total: int, present: BoolArray) -> IntArray:
+    def plan(self, batch: Batch, present: BoolArray, cap: float = math.inf) -> IntArray:
         """Choose the local batch sizes of the next step.
 
         Args:
-            total: Global batch size, in samples.
-            present: Mask of the available workers.
+            batch: The samples to divide.
+            present: Mask of the available workers. The others return as newcomers.
+            cap: The largest local batch, in equal shares.
 
         Returns:
-            Integer sizes that sum to `total` along the last axis, with zero for absent workers.
+            Integer sizes that sum to the global batch along the last axis, with zero for absent workers.
         """
-        return self.assign(self.propose(total, present), present)
+        self.forget(~present)
+        due = self.turns.due(batch.total, present)
+        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present, cap))
+        sizes = self.choose(self._bounds)
+        self.turns.record(sizes, due)
+        self.surplus = PAY_DECAY * self.surplus + present * (sizes / swarm_mean(sizes, present) - 1)
+        return sizes
 
     @abstractmethod
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        """Return the sizes that the policy prefers. The arguments and the result are as in `plan`."""
+    def choose(self, bounds: Bounds) -> IntArray:
+        """Return the local batch sizes. `plan` calls it once per step."""
 
-    def assign(self, proposed: IntArray, present: BoolArray) -> IntArray:
-        """Return the final sizes for a proposal, and record them as assigned. Call it once per step."""
-        sizes = take_turns(proposed, present, self._idle_steps)
-        share = sizes.sum(axis=-1, keepdims=True) / present.sum(axis=-1, keepdims=True)
-        self._surplus = _SURPLUS_DECAY * self._surplus + present * (sizes - share)
-        self._idle_steps = np.where(sizes > 0, 0, self._idle_steps + present)
-        return sizes
+    def _most(self, batch: Batch, present: BoolArray, cap: float) -> FloatArray:
+        """Return the largest batch for each worker. The limits are lifted if the global batch does not fit in them."""
+        workers = present.sum(axis=-1, keepdims=True)
+        share = batch.total / workers
+        limit = np.minimum(self.costs.memory.samples(), np.ceil(cap * share))
+        # Everyone would wait for a newcomer that turns out to be slow, so it starts small. But if most workers are
+        # new, as when a job begins, they would certainly wait for the few others.
+        new = present & np.isnan(self.costs.log_cost)
+        starts_small = new & (2 * new.sum(axis=-1, keepdims=True) <= workers)
+        first = batch.affordable(np.ceil(_FIRST_SHARE * share))
+        if batch.inner_steps > 1:
+            first = np.minimum(first, math.floor(_FIRST_SHARE * batch.inner_steps))  # each local step has a fixed cost
+        limit = np.where(starts_small, first, limit)
+        limit = present * limit.clip(1, batch.total)
+        fits = limit.sum(axis=-1, keepdims=True) >= batch.total
+        return np.where(fits, limit, present * batch.total)
 
 
 class Equal(BatchPolicy):
-    """Equal local batches, with the remainder for the workers that have had the fewest samples."""
+    """Equal local batches, whatever was measured. The remainder goes to those that have had the fewest samples."""
 
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        share, remainder = np.divmod(total, present.sum(axis=-1, keepdims=True))
-        order = np.argsort(np.where(present, self._surplus, np.inf), axis=-1, kind="stable")
-        sizes: IntArray = present * (share + (np.argsort(order, axis=-1) < remainder))
+    def choose(self, bounds: Bounds) -> IntArray:
+        share, remainder = np.divmod(bounds.batch.total, bounds.present.sum(axis=-1, keepdims=True))
+        gets_more = rank(np.where(bounds.present, self.surplus, np.inf)) < remainder
+        sizes: IntArray = bounds.present * (share + gets_more)
         return sizes
 
 
 class WaterFill(BatchPolicy):
-    """Local batches that equalize predicted finish times, within the memory limits if the global batch fits."""
+    """Local batches with which all workers finish together if their costs stay as estimated."""
 
-    def __init__(self, shape: tuple[int, ...]) -> None:
-        super().__init__(shape)
-        self._fairness = Fairness(shape)
+    def choose(self, bounds: Bounds) -> IntArray:
+        per_sample = np.exp(impute(self.costs.log_cost))
+        return water_fill(bounds.batch, self.costs.overhead(), per_sample, least=bounds.least, most=bounds.most)
 
-    def periodic(self) -> BoolArray:
-        """Return a mask of the workers that have slowed down at regular intervals."""
-        return np.zeros(self.shape, dtype=bool)
 
-    def assign(self, proposed: IntArray, present: BoolArray) -> IntArray:
-        fair = self._fairness.equalize(proposed, present, self.costs, self.periodic())
-        sizes = super().assign(fair, present)
-        self._fairness.record(sizes, present)
-        return sizes
+def _overhead_of_all_local_steps(
+    batch: Batch, samples: IntArray, compute: FloatArray, overhead: FloatArray
+) -> FloatArray:
+    """Correct the overheads of workers that had too few samples for all local steps, and so saved the cost of some.
 
-    def propose(self, total: int, present: BoolArray) -> IntArray:
-        log_cost, overhead, _ = self.costs.expected()
-        return water_fill(total, np.where(present, overhead, ABSENT), np.exp(log_cost), self.costs.limit)
+    They would look fit for a full batch. Their overhead is taken to be that of the others, scaled by their speed.
+    """
+    if batch.inner_steps == 1:
+        return overhead
+    complete = samples >= batch.micro_batch * batch.inner_steps
+    per_sample = np.where(compute > 0, compute, np.nan) / np.maximum(samples, 1)
+    in_samples = lower_median(np.where(complete, overhead / per_sample, np.nan))
+    return np.where(complete, overhead, np.fmax(overhead, in_samples * per_sample))

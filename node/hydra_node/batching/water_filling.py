@@ -1,91 +1,106 @@
 """Water-filling: the local batch sizes with which all workers finish at the same time.
 
 A worker takes `overhead + per_sample * samples` seconds. The overheads are the uneven floor of a basin, the samples
-are poured in, and the water level is the step time. All arrays have the shape (..., workers).
+are poured in, and the water level is the step time. All arrays can be broadcast to the shape (..., workers).
 """
 
 from collections.abc import Callable
+from dataclasses import dataclass
 
 import numpy as np
 
-from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
+from hydra_node.batching.arrays import FloatArray, IntArray
 
-ABSENT = 1e9  # sentinel overhead, in seconds, of a worker that must get no samples
-
-
-def water_fill(total: int, overhead: FloatArray, per_sample: FloatArray, limit: FloatArray) -> IntArray:
-    """Return whole batch sizes that sum to `total` and minimize the seconds of the slowest active worker.
-
-    The limits hold if `total` fits within them. From just below the fractional solution, each remaining sample goes to
-    the worker that would finish it first, which is optimal (Ibaraki and Katoh, Resource Allocation Problems, 1988).
-    """
-    present = overhead < ABSENT
-    limit = np.floor(limit)
-    fits = limit.sum(axis=-1, keepdims=True, where=present) >= total
-    limit = np.where(fits, limit, np.inf)
-    fractional = water_fill_fractional(total, overhead, per_sample, limit)
-    sizes: IntArray = np.maximum(fractional.astype(np.int64) - 1, 0)
-    while (missing := total - sizes.sum(axis=-1, keepdims=True)).max() > 0:
-        finish = np.where(present & (sizes < limit), overhead + per_sample * (sizes + 1), np.inf)
-        is_first = np.arange(sizes.shape[-1]) == finish.argmin(axis=-1, keepdims=True)
-        sizes[is_first & (missing > 0)] += 1
-    return sizes
+_BISECTIONS = 18  # enough to find the level within 0.02 %, even if the costs span twenty orders of magnitude
 
 
-def water_fill_fractional(total: float, overhead: FloatArray, per_sample: FloatArray, limit: FloatArray) -> FloatArray:
-    """Return fractional water-filling batch sizes.
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """A global batch, and how a worker computes its part of it.
 
-    With workers sorted by overhead, the water level is the minimum over all prefixes: adding a worker helps exactly
-    when its overhead is below the level.
+    Attributes:
+        total: The samples of all workers in one step.
+        micro_batch: The samples that a worker computes at once. A partly filled micro-batch takes as long as a full
+            one, so with micro-batches of 8, a split of 17 and 15 takes half as long again as one of 16 and 16.
+        inner_steps: The local steps over which a worker spreads its samples evenly.
     """
 
-    def allocate(remaining: FloatArray, free: BoolArray) -> FloatArray:
-        offset = np.where(free, overhead, ABSENT)
-        order = np.argsort(offset, axis=-1)
-        speed = 1.0 / np.take_along_axis(per_sample, order, axis=-1)
-        lost = np.cumsum(np.take_along_axis(offset, order, axis=-1) * speed, axis=-1)
-        level = ((remaining + lost) / np.cumsum(speed, axis=-1)).min(axis=-1, keepdims=True)
-        sizes: FloatArray = np.maximum(level - offset, 0.0) / per_sample
+    total: int
+    micro_batch: int = 1
+    inner_steps: int = 1
+
+    def padded(self, sizes: IntArray) -> IntArray:
+        """Return the samples that these local batches cost, including those that only fill a micro-batch."""
+        rounds, remainder = np.divmod(sizes, self.micro_batch * self.inner_steps)
+        micro_batches: IntArray = rounds * self.inner_steps + np.minimum(remainder, self.inner_steps)
+        return micro_batches * self.micro_batch
+
+    def affordable(self, budget: FloatArray) -> FloatArray:
+        """Return the local batch for a worker that has time for `budget` samples, padding included."""
+        if self.micro_batch == 1:
+            return np.floor(budget)
+        one_round = self.micro_batch * self.inner_steps
+        # A worker that is too slow for a micro-batch in every local step takes fewer steps, of one sample each. They
+        # are not worth the risk of a delay, so they fill only half of its time.
+        single_samples = np.floor(budget / (2 * self.micro_batch))
+        whole_rounds: FloatArray = np.floor(budget / one_round) * one_round
+        return np.where(whole_rounds > 0, whole_rounds, single_samples)
+
+
+def water_fill(
+    batch: Batch,
+    overhead: FloatArray,
+    per_sample: FloatArray,
+    *,
+    least: FloatArray,
+    most: FloatArray,
+    slack: FloatArray | float = 0.0,
+) -> IntArray:
+    """Return the local batch sizes that sum to the global batch and let the last worker finish soonest.
+
+    Args:
+        batch: The samples to divide.
+        overhead: The seconds that a worker needs for any batch but an empty one.
+        per_sample: Its seconds for each sample.
+        least: The smallest allowed sizes: whole numbers whose sum is at most the global batch.
+        most: The largest allowed sizes: whole numbers whose sum is at least the global batch.
+        slack: The fraction by which a worker may finish late so that micro-batches are filled more evenly.
+    """
+    floor = overhead - np.where(most > 0, overhead, np.inf).min(axis=-1, keepdims=True)
+    everything = batch.total + batch.micro_batch * batch.inner_steps
+    empty = per_sample.min(axis=-1, keepdims=True) / 2
+    full = 2 * (floor + per_sample * everything).max(axis=-1, keepdims=True)
+
+    def in_micro_batches(level: FloatArray) -> FloatArray:
+        return np.minimum(np.maximum(batch.affordable((level - floor) / per_sample), least), most)
+
+    # First decide how many micro-batches each worker may compute. They usually have room for more than the batch.
+    room = most
+    if batch.micro_batch > 1:
+        _, level = _find_level(in_micro_batches, batch.total, empty, full)
+        room = in_micro_batches(level * (1 + slack))
+
+    def in_samples(level: FloatArray) -> FloatArray:
+        sizes: FloatArray = np.minimum(np.maximum(np.floor((level - floor) / per_sample), least), room)
         return sizes
 
-    return _apply_limits(limit, total, allocate, overhead < ABSENT)
+    low, high = _find_level(in_samples, batch.total, empty, full)
+    sizes = in_samples(low)
+    # The last samples would finish at the same time on several workers. The first of those take them.
+    tied = in_samples(high) - sizes
+    missing = batch.total - sizes.sum(axis=-1, keepdims=True)
+    taken_before = tied.cumsum(axis=-1) - tied
+    sizes += (missing - taken_before).clip(0, tied)
+    return sizes.astype(np.int64)
 
 
-def scale_sizes(total: float, targets: FloatArray, limit: FloatArray) -> FloatArray:
-    """Return sizes proportional to `targets` (..., workers), within the limits if `total` fits."""
-
-    def allocate(remaining: FloatArray, free: BoolArray) -> FloatArray:
-        wanted = np.where(free, targets, 0.0)
-        together = wanted.sum(axis=-1, keepdims=True)
-        return wanted * (remaining / np.where(together > 0, together, 1.0))
-
-    return _apply_limits(limit, total, allocate, targets > 0)
-
-
-def _apply_limits(
-    limit: FloatArray, total: float, allocate: Callable[[FloatArray, BoolArray], FloatArray], active: BoolArray
-) -> FloatArray:
-    """Clamp workers to their limits and redistribute the excess, which can only increase the other sizes."""
-    remaining = np.full((*active.shape[:-1], 1), float(total))
-    sizes = allocate(remaining, active)
-    full = np.zeros_like(active)
-    while True:
-        over = (sizes > limit) & ~full
-        # The last unclamped workers take the remainder even if it exceeds their limits.
-        over &= (active & ~full & ~over).any(axis=-1, keepdims=True)
-        if not over.any():
-            return sizes
-        full |= over
-        remaining = np.maximum(total - np.where(full, limit, 0.0).sum(axis=-1, keepdims=True), 0.0)
-        sizes = np.where(full, limit, allocate(remaining, active & ~full))
-
-
-def round_sizes(total: int, sizes: FloatArray) -> IntArray:
-    """Round `sizes` (..., workers) to sum to `total` by the largest remainder method; sizes below 0.5 become 0."""
-    sizes = np.where(sizes < np.minimum(0.5, sizes.max(axis=-1, keepdims=True)), 0.0, sizes)
-    sizes = sizes * (total / sizes.sum(axis=-1, keepdims=True))
-    floor = np.floor(sizes)
-    order = np.argsort(floor - sizes, axis=-1, kind="stable")
-    rank = np.argsort(order, axis=-1)
-    rounded: IntArray = (floor + (rank < total - floor.sum(axis=-1, keepdims=True))).astype(np.int64)
-    return rounded
+def _find_level(
+    sizes_at: Callable[[FloatArray], FloatArray], total: int, low: FloatArray, high: FloatArray
+) -> tuple[FloatArray, FloatArray]:
+    """Narrow the interval that holds the lowest level at which the sizes sum to `total`."""
+    for _ in range(_BISECTIONS):
+        middle = np.sqrt(low * high)
+        enough = np.einsum("...w->...", sizes_at(middle))[..., None] >= total  # faster than `sum` over few workers
+        low = np.where(enough, low, middle)
+        high = np.where(enough, middle, high)
+    return low, high

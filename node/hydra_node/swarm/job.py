@@ -43,7 +43,7 @@ class SwarmJob:
     global_batch: int
     seed: int = 0
     min_trainers: int = 1
-    shares: str = "waterfill"
+    shares: str = "rl"
     bootstrap: tuple[str, ...] = ()
     invitation: str | None = field(default=None, repr=False)
     private_data: bool = False

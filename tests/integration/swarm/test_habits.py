@@ -42,7 +42,7 @@ class Samples(IterableDataset[Any]):
 @pytest.fixture
 def unequal_shares(monkeypatch: pytest.MonkeyPatch) -> None:
     def plan(planner: Planner, state: Any, members: tuple[str, ...], _: object) -> Any:
-        return state.plan(dict.fromkeys(members[1:], 5) | {members[0]: planner._global_batch - 5 * len(members[1:])})
+        return state.plan(dict.fromkeys(members[1:], 5) | {members[0]: planner._batch.total - 5 * len(members[1:])})
 
     monkeypatch.setattr(Planner, "plan", plan)
 

@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from hydra_node.batching.water_filling import water_fill
+from hydra_node.batching.water_filling import Batch, water_fill
 
 
 class CostModel(NamedTuple):
@@ -18,4 +18,5 @@ class CostModel(NamedTuple):
 def split(total: int, models: list[CostModel], caps: list[int] | None = None) -> list[int]:
     """Return the water-filling batch sizes."""
     overhead, per_sample = np.array(models).T
-    return water_fill(total, overhead, per_sample, np.array(caps or [total] * len(models), float)).tolist()
+    most = np.array(caps or [total] * len(models), float)
+    return water_fill(Batch(total), overhead, per_sample, least=np.zeros_like(most), most=most).tolist()

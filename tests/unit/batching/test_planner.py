@@ -1,7 +1,5 @@
 """The planner adapts within a few steps and tolerates arbitrary telemetry."""
 
-import math
-
 import msgspec
 import numpy as np
 import pytest
@@ -10,6 +8,7 @@ from hypothesis import strategies as st
 
 from hydra_node.batching.planner import POLICIES, BatchPlanner, TelemetryCheck
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.water_filling import Batch
 from hydra_node.errors import HydraError
 from tests.unit.batching.costs import CostModel, split
 
@@ -38,18 +37,17 @@ class Swarm:
 
     def step(self) -> float:
         """Plan and simulate a step; return its duration relative to the optimum."""
-        plan = self.planner.plan(BATCH, tuple(self.costs), self._telemetry)
-        assert list(plan.sizes) == list(self.costs)
-        assert sum(plan.sizes.values()) == BATCH
+        plan = self.planner.plan(Batch(BATCH), tuple(self.costs), self._telemetry)
+        assert list(plan) == list(self.costs)
+        assert sum(plan.values()) == BATCH
         compute = {
-            name: cost.per_sample * plan.sizes[name] * self._noise.lognormal(0, 0.02)
-            for name, cost in self.costs.items()
+            name: cost.per_sample * plan[name] * self._noise.lognormal(0, 0.02) for name, cost in self.costs.items()
         }
-        own = {name: self.costs[name].overhead + compute[name] if plan.sizes[name] else 0.0 for name in self.costs}
+        own = {name: self.costs[name].overhead + compute[name] if plan[name] else 0.0 for name in self.costs}
         seconds = max(own.values())
         self._telemetry = {
             name: Telemetry(
-                plan.sizes[name],
+                plan[name],
                 compute[name] / self.exaggeration.get(name, 1.0),
                 self._waited.get(name, 0.0),
                 cost.overhead,
@@ -103,29 +101,20 @@ def test_sizes_sum_to_global_batch_for_any_telemetry(name: str, total: int, repo
     planner = BatchPlanner(name)
     for reported in reports:
         members = [f"peer{index}" for index in range(len(reported))]
-        plan = planner.plan(total, members, dict(zip(members, reported, strict=True)))
-        plan = planner.plan(total, members, dict(zip(members, reported, strict=True)))
-        assert list(plan.sizes) == members
-        assert sum(plan.sizes.values()) == total
-        assert min(plan.sizes.values()) >= 0
-        assert all(math.isfinite(seconds) for seconds in plan.seconds.values())
+        plan = planner.plan(Batch(total), members, dict(zip(members, reported, strict=True)))
+        plan = planner.plan(Batch(total), members, dict(zip(members, reported, strict=True)))
+        assert list(plan) == members
+        assert sum(plan.values()) == total
+        assert min(plan.values()) >= 0
 
 
 def test_new_worker_gets_a_small_batch_until_it_has_reported() -> None:
     planner = BatchPlanner("waterfill")
-    planner.plan(90, ["a", "b"], {})
+    planner.plan(Batch(90), ["a", "b"], {})
     reported = {"a": Telemetry(45, 0.045), "b": Telemetry(45, 0.045)}
-    assert planner.plan(90, ["a", "b", "new"], reported).sizes == {"a": 43, "b": 43, "new": 4}
+    assert planner.plan(Batch(90), ["a", "b", "new"], reported) == {"a": 43, "b": 43, "new": 4}
     reported = {"a": Telemetry(43, 0.043), "b": Telemetry(43, 0.043), "new": Telemetry(4, 0.004)}
-    assert planner.plan(90, ["a", "b", "new"], reported).sizes["new"] >= 30
-
-
-def test_plan_predicts_durations() -> None:
-    planner = BatchPlanner("waterfill")
-    planner.plan(90, ["a", "b"], {})
-    plan = planner.plan(90, ["a", "b"], {"a": Telemetry(45, 0.045), "b": Telemetry(45, 0.090)})
-    assert plan.sizes == {"a": 60, "b": 30}
-    assert plan.seconds == pytest.approx({"a": 0.06, "b": 0.06})
+    assert planner.plan(Batch(90), ["a", "b", "new"], reported)["new"] >= 30
 
 
 def test_telemetry_msgpack_round_trip() -> None:
@@ -143,7 +132,7 @@ def test_an_unknown_policy_names_the_known_ones() -> None:
 def test_a_vanishing_compute_time_does_not_break_the_plan(policy: str, members: str) -> None:
     planner, reports = BatchPlanner(policy), dict[str, Telemetry]()
     for step in range(6):
-        sizes = planner.plan(BATCH, members, reports).sizes
+        sizes = planner.plan(Batch(BATCH), members, reports)
         assert min(sizes.values()) >= 0
         reports = {name: Telemetry(size, 1.0, 0.1, 0.1) for name, size in sizes.items()}
         if step == 1:

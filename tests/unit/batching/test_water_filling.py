@@ -2,10 +2,15 @@
 
 import itertools
 
+import numpy as np
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hydra_node.batching.water_filling import Batch, water_fill
 from tests.unit.batching.costs import CostModel, split
+
+PRECISION = 2e-4  # of the water level
 
 costs = st.builds(
     CostModel,
@@ -27,9 +32,9 @@ def test_makespan_is_optimal(workers: list[tuple[CostModel, int]], total: int) -
     models, caps = [model for model, _ in workers], [cap for _, cap in workers]
     binding = caps if sum(caps) >= total else [total] * len(caps)
     choices = [sizes for sizes in itertools.product(*(range(cap + 1) for cap in binding)) if sum(sizes) == total]
-    sizes = split(total, models, caps)
+    sizes = split(total, models, binding)
     assert tuple(sizes) in choices
-    assert slowest(models, sizes) == min(slowest(models, choice) for choice in choices)
+    assert slowest(models, sizes) <= (1 + PRECISION) * min(slowest(models, choice) for choice in choices)
 
 
 @settings(max_examples=100, deadline=None)
@@ -40,7 +45,7 @@ def test_large_batch_is_split_exactly(models: list[CostModel], total: int) -> No
     assert min(sizes) >= 0
     level = slowest(models, sizes)
     for model, size in zip(models, sizes, strict=True):
-        assert model.seconds(size + 1) >= level, "one more sample elsewhere would have ended sooner"
+        assert model.seconds(size + 1) >= (1 - PRECISION) * level, "one more sample elsewhere would have ended sooner"
 
 
 def test_equal_workers_differ_by_one_and_the_earlier_ones_take_more() -> None:
@@ -50,3 +55,27 @@ def test_equal_workers_differ_by_one_and_the_earlier_ones_take_more() -> None:
 def test_a_machine_at_a_third_of_the_speed_takes_a_third_of_the_samples() -> None:
     models = [CostModel(0.0, 0.001)] * 3 + [CostModel(0.0, 0.003)]
     assert split(100, models) == [30, 30, 30, 10]
+
+
+@pytest.mark.parametrize(
+    ("batch", "per_sample", "expected"),
+    [
+        (Batch(32, 8), [1.0, 1.15], [16, 16]),
+        (Batch(32, 8), [2.6, 1.0], [8, 24]),
+        (Batch(24, 8), [1.0, 1.0], [12, 12]),
+        (Batch(320, 8, 20), [1.0, 1.4], [160, 160]),
+        (Batch(320, 8, 20), [1.0, 1.0, 4.0], [159, 159, 2]),
+    ],
+)
+def test_nobody_starts_a_micro_batch_that_delays_the_step(
+    batch: Batch, per_sample: list[float], expected: list[int]
+) -> None:
+    none = np.zeros(len(per_sample))
+    assert water_fill(batch, none, np.array(per_sample), least=none, most=none + batch.total).tolist() == expected
+
+
+@given(st.integers(0, 300), st.integers(1, 16), st.integers(1, 20))
+def test_each_local_step_pads_its_last_micro_batch(size: int, micro_batch: int, inner_steps: int) -> None:
+    steps = np.array_split(np.arange(size), inner_steps)
+    padded = sum(len(step) + -len(step) % micro_batch for step in steps)
+    assert Batch(size, micro_batch, inner_steps).padded(np.array(size)) == padded

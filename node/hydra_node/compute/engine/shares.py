@@ -4,8 +4,9 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
 
 from hydra_node.allreduce.core.workload import StepConstraints
-from hydra_node.batching.planner import BatchPlanner, round_to_micro_batches
+from hydra_node.batching.planner import BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
+from hydra_node.batching.water_filling import Batch
 from hydra_node.compute.data.sampler_state import Ranges, SamplerState
 
 
@@ -21,16 +22,13 @@ class SamplerPlanValidator(StepConstraints):
 
 
 class Planner:
-    """Assigns local batches using the named policy."""
+    """Assigns local batches using the named policy. The other arguments are those of `Batch`."""
 
-    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1) -> None:
+    def __init__(self, shares: str, global_batch: int, micro_batch: int = 1, inner_steps: int = 1) -> None:
         self._shares = BatchPlanner(shares)
-        self._global_batch = global_batch
-        self._micro_batch = 1 if shares == "equal" else micro_batch  # rounding would make them unequal
+        self._batch = Batch(global_batch, micro_batch, inner_steps)
 
     def plan(
         self, sampler_state: SamplerState, members: tuple[str, ...], telemetry: Mapping[str, Telemetry]
     ) -> dict[str, Ranges]:
-        plan = self._shares.plan(self._global_batch, members, telemetry)
-        plan = round_to_micro_batches(plan, self._micro_batch)
-        return sampler_state.plan(plan.sizes)
+        return sampler_state.plan(self._shares.plan(self._batch, members, telemetry))

@@ -126,7 +126,7 @@ class TrainingWorkload:
         self._closed = threading.Event()
         self._observer = observer
         self._sampler = Sampler(spec.seed, len(samples))
-        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity * spec.inner_steps)
+        self._planner = Planner(spec.shares, spec.global_batch, program.manifest.granularity, spec.inner_steps)
         self._model = model
         self.training = TrainState.start(spec, self._model)
         self.swarm = b""

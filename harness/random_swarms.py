@@ -1,0 +1,151 @@
+"""The swarms on which the batch policy is trained: every property of the job, machines and links is drawn at random.
+
+They share neither scenarios nor recorded noise with `harness.virtual_cluster`, on which the policy is evaluated.
+Arrays have the shape (swarms, workers). A typical machine computes an equal share in one unit of time.
+"""
+
+import functools
+
+import numpy as np
+
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray
+from hydra_node.batching.water_filling import Batch
+
+_DRAWS = 4  # of the noise in a step: the first happens, and the others make its expected duration more precise
+
+
+def random_job(rng: np.random.Generator) -> tuple[Batch, int]:
+    """Return a global batch and a number of workers."""
+    workers = int(rng.choice([2, 2, 3, 4, 4, 5, 6, 6, 8, 8, 8, 12, 16, 32]))
+    share = int(2 ** rng.uniform(0.7, 8))
+    micro_batch = 1
+    if rng.random() < 0.35:
+        micro_batch = int(rng.choice([2, 4, 8, 16]))
+        share = micro_batch * int(rng.choice([1, 1, 2, 2, 3, 4, 8]))
+    # Half of the jobs have the number of workers for which their batch was chosen.
+    total = round(share * workers * rng.choice([1.0, rng.uniform(0.5, 1.5)]))
+    inner_steps = int(rng.choice([1, 1, 1, int(rng.integers(4, 64))]))
+    return Batch(total * inner_steps, micro_batch, inner_steps), workers
+
+
+class RandomSwarms:
+    """Independent swarms that run the same job. Call `advance` before each step.
+
+    Attributes:
+        present: Mask of the workers in this step.
+        log_cost: The log of the time that each needs for an equal share in this step, apart from noise.
+        equal: Mask of the machines in each swarm that differ only by chance, and so deserve the same pay.
+    """
+
+    def __init__(self, batch: Batch, shape: tuple[int, int], rng: np.random.Generator) -> None:
+        self.batch = batch
+        self._shape = shape
+        self._rng = rng
+        self._share = batch.total / shape[1]
+        self._step = 0
+
+        # Machines and links. In a swarm, none, some or all are of one model.
+        self._same_model = self._chance(rng.choice([0.0, 0.6, 1.0], (shape[0], 1), p=[0.55, 0.05, 0.4]))
+        self._cost = self._varied(self._between(0.4, 1.3))
+        self._unreported = self._sometimes(0.5) * (1 - self._between(0.05, 1.0))  # fixed part of the compute time
+        self._overhead = self._between(0.01, 1.5) * self._varied(0.5)
+        self._link = self._between(0.1, 2.0) * self._between(0.2, 3.0) * self._varied(self._between(0.4, 1.2))
+        self._reports_link = self._sometimes(0.6)  # apart from the overhead, and a step late
+        limited = self._sometimes(0.05) & ~self._same_model
+        self._memory = np.where(limited, self._share * rng.uniform(0.6, 2.5, shape), np.inf)
+
+        # Chance, which strikes all machines alike.
+        self._noise = np.where(self._sometimes(0.5), self._between(0.01, 0.1), self._between(0.1, 0.45))
+        self._streak_noise = self._sometimes(0.5) * self._noise / 2  # of luck that lasts a few steps
+        self._common_noise = self._sometimes(0.4) * self._between(0.02, 0.15)
+        self._jitter = 0.03 + self._sometimes(0.7) * rng.uniform(0, 0.9, (shape[0], 1))
+        self._spike_rate = self._sometimes(0.4) * self._between(0.005, 0.05)
+        self._spike = self._between(1.0, 8.0)
+        self._pause_rate = self._sometimes(0.45) * self._between(0.004, 0.03)
+        self._cold_start = self._sometimes(0.4) * self._between(0.3, 2.5) / batch.inner_steps
+        if batch.inner_steps > 1:
+            self._unreported /= 3  # the trainers of such a job measure most of their fixed cost
+
+        # Owners, who use their machines now and then or on a schedule, and switch them off.
+        has_owner = ~self._same_model | self._sometimes(0.15)
+        self._drift_noise = has_owner * self._sometimes(0.3) * self._between(0.02, 0.12)
+        self._use_rate = has_owner * self._sometimes(0.3) * self._between(0.003, 0.03)
+        self._release_rate = self._between(0.02, 0.15)
+        self._duty = has_owner * self._sometimes(0.3) * self._between(0.15, 0.5)
+        self._period = rng.integers(5, 40, shape)
+        self._phase = rng.integers(self._period)
+        self._contention = self._between(1.5, 5.0)
+        self._leave_rate = self._sometimes(0.4) * self._between(0.003, 0.025)
+
+        self.equal = self._same_model & (self._drift_noise + self._use_rate + self._duty == 0)
+        self.present = ~self._chance(20 * self._leave_rate)
+        self._in_use = np.zeros(shape, dtype=bool)
+        self._warm = np.zeros(shape, dtype=bool)
+        self._drift = np.zeros(shape)
+        self._streak = np.zeros(shape)
+        self._common = np.zeros((shape[0], 1))
+        self._pauses = np.zeros((3, *shape))  # in computing, in the overhead and in sending
+        self._sent = np.full(shape, np.nan)
+
+    def advance(self) -> None:
+        """Draw the conditions of the next step."""
+        rng = self._rng
+        normal = rng.standard_normal((3, *self._shape))
+        self._step += 1
+        self.present = np.where(self.present, ~self._chance(self._leave_rate), self._chance(0.15))
+        self.present[:, 0] = True  # the leader
+        self._in_use = np.where(self._in_use, ~self._chance(self._release_rate), self._chance(self._use_rate))
+        self._drift = 0.97 * self._drift + self._drift_noise * normal[0]
+        self._common = 0.9 * self._common + self._common_noise * normal[1, :, :1]
+        self._streak = 0.75 * self._streak + self._streak_noise * normal[2]
+        begins = rng.random(self._pauses.shape) < self._pause_rate / 3
+        self._pauses = np.where(begins, self._between(1.0, 30.0), self._pauses * self._chance(0.4))
+
+        scheduled = (self._step + self._phase) % self._period < self._duty * self._period
+        contention = np.where(self._in_use | scheduled, self._contention, 1.0)
+        noise = rng.standard_normal((3, _DRAWS, *self._shape))
+        self.log_cost = np.log(self._cost * contention) + self._drift + self._common
+        self._cost_now = np.exp(self.log_cost + self._streak + self._noise * noise[0])
+        self._stall = self._pauses[0] + ~self._warm * self._cold_start * rng.random(self._shape)
+        self._overhead_now = self._overhead * np.exp(0.7 * self._noise * noise[1]) + self._pauses[1]
+        spike = self._spike * (rng.random((_DRAWS, *self._shape)) < self._spike_rate)
+        self._link_now = self._link * np.exp(self._jitter * noise[2]) + spike + self._pauses[2]
+
+    def duration(self, sizes: IntArray) -> FloatArray:
+        """Return how long this step is expected to take each swarm. `sizes` may hold several plans on leading axes."""
+        sizes = sizes[..., None, :, :]
+        delay = self._stall + self._overhead_now + self._link_now
+        finish = self._cost_now * self._work(sizes) + delay * (sizes > 0)
+        slowest = functools.reduce(np.maximum, np.moveaxis(finish, -1, 0))  # faster than `max` over few workers
+        expected: FloatArray = slowest.mean(axis=-2)
+        return expected
+
+    def run(self, sizes: IntArray) -> tuple[IntArray, FloatArray, FloatArray, FloatArray]:
+        """Carry out a plan, and return the arguments of `BatchPolicy.observe`."""
+        compute = self._cost_now[0] * self._work(sizes) + self._stall
+        overhead = self._overhead_now[0] + self._link_now[0] * ~self._reports_link
+        reports = self.batch.padded(sizes), compute, overhead, self._sent
+        self._sent = np.where((sizes > 0) & self._reports_link, self._link_now[0], np.nan)
+        self._warm = self.present & (self._warm | (sizes > 0))
+        return reports
+
+    def _work(self, sizes: IntArray) -> FloatArray:
+        fixed = self._unreported * np.minimum(sizes / self.batch.inner_steps, 1.0)
+        work = fixed + (1 - self._unreported) * self.batch.padded(sizes) / self._share
+        return np.where(sizes > self._memory, 6 * work, work)
+
+    def _between(self, low: float, high: float) -> FloatArray:
+        """Draw a log-uniform value for each swarm."""
+        return np.exp(self._rng.uniform(np.log(low), np.log(high), (self._shape[0], 1)))
+
+    def _sometimes(self, probability: float) -> BoolArray:
+        """Draw a mask of swarms."""
+        return self._rng.random((self._shape[0], 1)) < probability
+
+    def _chance(self, probability: FloatArray | float) -> BoolArray:
+        """Draw a mask of workers."""
+        return self._rng.random(self._shape) < probability
+
+    def _varied(self, spread: FloatArray | float) -> FloatArray:
+        """Draw a log-normal factor for each machine that is not of the swarm's common model."""
+        return np.where(self._same_model, 1.0, np.exp(spread * self._rng.standard_normal(self._shape)))
