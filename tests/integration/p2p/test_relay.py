@@ -192,3 +192,15 @@ async def test_dial_back_targets_only_the_requester() -> None:
             assert "refused" in (await ask(closed.getsockname()[1])).failure
         with pytest.raises(RemoteError, match="MalformedFrameError"):
             await ask(0)
+
+
+async def test_responses_carry_nothing_past_the_limit() -> None:
+    async def stuffed(_relay: PeerId, _message: Message) -> Message:
+        return Message(bytes(60_000), bytes(1_000_000))
+
+    async with peer(options=PeerOptions(relay_limit=1000)) as middle, peer(middle) as far, peer(middle) as near:
+        far._handlers[relay.STOP_PROTOCOL] = stuffed
+        await far.connect(address_of(middle))
+        header = msgspec.msgpack.encode(relay.RelayHeader(far.peer_id, bytes(16), 0))
+        response = await near.request(middle.peer_id, relay.HOP_PROTOCOL, header)
+        assert len(response.body) + len(response.payload) == 0

@@ -66,7 +66,8 @@ def addresses(own: Sequence[PeerAddress], reports: Sequence[DialBackReport]) -> 
     reached = [PeerAddress(host, port, peer_id) for host, port in _confirmed(reports)]
     direct = list(dict.fromkeys([*reached, *own]))[: MAX_ADDRESSES - RELAYS]
     # An open IPv6 port does not replace the relays, because many peers have only IPv4.
-    if any(is_public(address.host) and not address.endpoint.is_ipv6 for address in reached):
+    is_open = any(is_public(address.host) and not address.endpoint.is_ipv6 for address in reached)
+    if is_open and not _is_anyone_refused(reports):
         return direct
     relayed = [report.at.circuit_to(peer_id) for report in reports if report.result.relays]
     return [*direct, *relayed[:RELAYS]]
@@ -75,6 +76,15 @@ def addresses(own: Sequence[PeerAddress], reports: Sequence[DialBackReport]) -> 
 def _confirmed(reports: Sequence[DialBackReport]) -> list[Endpoint]:
     reached = [Endpoint(report.result.host, report.port) for report in reports if not report.result.failure]
     return list(dict.fromkeys(reached))
+
+
+def _is_anyone_refused(reports: Sequence[DialBackReport]) -> bool:
+    """Return whether an observer has failed to reach a public IPv4 address of this node.
+
+    That outweighs the others' success. A false failure only adds a way in, but a false success would leave none.
+    """
+    refused = [Endpoint(report.result.host, report.port) for report in reports if report.result.failure]
+    return any(is_public(endpoint.host) and not endpoint.is_ipv6 for endpoint in refused)
 
 
 class Reachability:
@@ -188,7 +198,9 @@ class Reachability:
         # The first node of a network has no observers, but its user has named the router's address.
         claimed = self._advertise or ""
         announces_router = is_public(claimed) and claimed not in local_hosts(self._bound.host) and not self.confirmed
-        if is_loopback(self._bound.host) or not (self.is_behind_router or announces_router):
+        on_internet = [report for report in self.reports if is_public(report.at.host)]
+        is_needed = self.is_behind_router or announces_router or _is_anyone_refused(on_internet)
+        if is_loopback(self._bound.host) or not is_needed:
             return False
         before = self.mapping.external_port
         await self.mapping.renew()

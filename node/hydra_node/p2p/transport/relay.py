@@ -85,8 +85,8 @@ class Relay:
                 if self.bytes_relayed > before:
                     log.info("relayed %d bytes between other peers", self.bytes_relayed - before)
 
-    async def serve(self, sender: PeerId, message: Message) -> Message:
-        """Forward a chunk and return the response. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
+    async def serve(self, sender: PeerId, message: Message) -> None:
+        """Forward a chunk and await its receipt. Raises NotRelayedError, PeerBusyError or MalformedFrameError."""
         routing = decode(message)
         if not self.enabled:
             raise NotRelayedError("relaying is disabled on this peer", remedy="choose another relay")
@@ -97,7 +97,8 @@ class Relay:
             raise NotRelayedError(f"peer {routing.peer} is not connected to this relay")
         self.bytes_relayed += len(message.payload)
         header = msgspec.msgpack.encode(RelayHeader(sender, routing.circuit, routing.number))
-        return await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)
+        # The response is not passed on, because its payload would escape both limits.
+        await connection.request(STOP_PROTOCOL, Message(header, message.payload), CHUNK_TIMEOUT)
 
 
 class _Endpoint:

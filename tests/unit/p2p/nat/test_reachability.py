@@ -1,10 +1,13 @@
 """Selection of advertised addresses from dial-back results."""
 
+from dataclasses import replace
+from unittest.mock import AsyncMock, MagicMock
+
 import pytest
 
 from hydra_node.p2p.address import PeerAddress, local_hosts
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.nat.reachability import DialBackReport, DialBackResult, addresses
+from hydra_node.p2p.nat.reachability import DialBackReport, DialBackResult, Reachability, addresses
 
 ME, *OTHERS = (Identity.from_seed(bytes([n]) * 32).peer_id for n in range(5))
 HOME = PeerAddress("192.168.1.7", 4001, ME)
@@ -21,7 +24,7 @@ def test_undialable_node_advertises_two_relays() -> None:
 
 
 def test_public_node_needs_no_relay() -> None:
-    heard = [saw(0, "8.8.8.8"), saw(1, "8.8.8.8", "late")]
+    heard = [saw(0, "8.8.8.8"), saw(1, "8.8.8.8"), saw(2, "2a0e:1::2", "late")]
     assert addresses([HOME], heard) == [PeerAddress("8.8.8.8", 4001, ME), HOME]
 
 
@@ -46,3 +49,13 @@ def test_specific_bind_address_is_advertised(bound: str) -> None:
 def test_wildcard_bind_expands_to_interface_addresses() -> None:
     assert "127.0.0.1" in local_hosts("0.0.0.0")
     assert "0.0.0.0" not in local_hosts("0.0.0.0")
+
+
+async def test_one_false_success_costs_neither_the_relays_nor_the_port_mapping() -> None:
+    honest = replace(saw(0, "8.8.8.8", "no answer"), at=PeerAddress("9.9.9.9", 4001, OTHERS[0]))
+    node = Reachability(MagicMock(), HOME, None, relays=False)
+    node.reports = [honest, saw(1, "8.8.8.8")]
+    assert honest.at.circuit_to(ME) in addresses([HOME], node.reports)
+    node.mapping = router = AsyncMock(external_port=None)
+    await node.map_port()
+    router.renew.assert_awaited_once()
