@@ -23,6 +23,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs import allowance
 from hydra_node.protocol.jobs.inputs import open_samples
 from hydra_node.protocol.jobs.sandbox import JobSandbox, RunawayJobError
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.web.gateway.protocol import result_digest
 from tests.support import sandbox as hostile
 from tests.support.ipfs.server import serving
@@ -155,3 +156,12 @@ def test_a_tight_memory_limit_is_no_fault_of_the_job(
     limit = int(share * psutil.Process().memory_info().rss)
     with pytest.raises(InsufficientMemoryError):
         sandbox.open(ipfs, program.spec, WorkerOptions(memory_limit=limit))
+
+
+def test_a_machine_that_can_start_no_child_does_not_blame_the_job(
+    ipfs: IpfsClient, program: Program, sandbox: JobSandbox, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "sitecustomize.py").write_bytes(b"import os; os._exit(1)")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(CouldNotCheckError, match="this machine"):
+        sandbox.open(ipfs, program.spec, WorkerOptions())

@@ -103,6 +103,7 @@ class JobSandbox:
 
         Raises:
             RunawayJobError: The job should be dropped.
+            CouldNotCheckError: This machine cannot run any sandbox at present.
             InsufficientMemoryError: What is counted for it is not available.
             HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
         """
@@ -181,6 +182,7 @@ class JobSandbox:
                 except LimitExceededError as error:
                     self._kill()
                     if job.has_overrun:
+                        self._rule_out_machine()
                         raise RunawayJobError(f"the job costs far more than it states: {error.what}") from error
                     # The cause may be a driver, threads that wait for each other, or a CPU that has slowed down.
                     # One thread in a new child, which measures the CPU again, rules these out.
@@ -189,9 +191,23 @@ class JobSandbox:
                 except CouldNotCheckError as error:
                     crashes += 1
                     if crashes == MAX_CRASHES:
+                        self._rule_out_machine()
                         raise RunawayJobError(f"the job crashed {crashes} sandboxes in a row: {error.what}") from error
                     job.is_on_fallback |= crashes == MAX_CRASHES - 1  # in case it is the driver that crashes
                     _log.warning("replacing the job's sandbox, because %s", error.what)
+
+    def _rule_out_machine(self) -> None:
+        """Raise CouldNotCheckError if a child fails even without the job.
+
+        Dropping a job is final, but no child survives while the system shuts down or Hydra is being upgraded.
+        """
+        try:
+            self._check_machine()
+        except CouldNotCheckError as error:
+            what = f"this machine cannot run a sandbox: {error.what}"
+            raise CouldNotCheckError(what, remedy="free memory, or restart Hydra") from error
+        finally:
+            self._kill()
 
     def _load(self, job: _Job) -> Allowance:
         worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
