@@ -163,6 +163,7 @@ class JobEarnings:
 
 FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers
 STALL_SECONDS = 3600.0  # that it waits once work has begun, when leaving is final
+STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
 
 
@@ -302,7 +303,9 @@ class Trainer:
             credited = self._session.credited
             had_begun = self._has_begun()
             seconds = STALL_SECONDS + 10 * step_seconds if had_begun else FORMATION_SECONDS
-            await asyncio.sleep(seconds)
+            # Windows' clock runs on while the computer sleeps. A night then counts as one part, and not as a stall.
+            for _ in range(STALL_PARTS):
+                await asyncio.sleep(seconds / STALL_PARTS)
             hourly_pay = (self._session.credited - credited) * self.job.terms.rate_per_sample * 3600 / seconds
             is_unpaid = hourly_pay < MIN_UTILIZATION * self._options.least_hourly_pay(self._client.currency)
             if is_unpaid and self._has_begun() == had_begun:

@@ -40,6 +40,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.system.allocator import release_freed_memory
 
 MAX_RETRY_SECONDS = 3600.0
+PAUSE_POLL_SECONDS = 0.25
 MAX_UNATTENDED_DAYS = 14  # for which a job that a trainer chose by itself may hold its stake
 PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
 _LINK_BYTES = 1 << 20
@@ -105,9 +106,10 @@ class JobFinder:
     async def _wait_for_job(self) -> ChosenJob:
         reported = ""
         while True:
-            reason = self.options.availability.current_pause_reason() if self.options.follow else ""
+            reason = self._pause_reason()
             try:
-                chosen = None if reason else await self._first_suitable()
+                # Trying jobs out takes as long as their sponsors like, and ends in locking stake.
+                chosen = None if reason else await race(self._first_suitable(), self._until_paused())
             except HydraError as error:
                 # A follower's earlier jobs still need this process.
                 if not self.options.follow and not isinstance(error, CHAIN_OUTAGES):
@@ -124,6 +126,15 @@ class JobFinder:
                 reported = text
             await asyncio.sleep(POLL_SECONDS)
 
+    def _pause_reason(self) -> str:
+        return self.options.availability.current_pause_reason() if self.options.follow else ""
+
+    async def _until_paused(self) -> None:
+        while True:
+            await asyncio.sleep(PAUSE_POLL_SECONDS)
+            if self._pause_reason():
+                return
+
     async def _first_suitable(self) -> ChosenJob | None:
         """Try the open jobs, the skipped ones last, so that a broken job cannot starve the others."""
         await asyncio.to_thread(self.client.history.refresh)
@@ -134,6 +145,9 @@ class JobFinder:
                 continue
             try:
                 return await self._take(job_id)
+            except asyncio.CancelledError:
+                self.release(job_id)  # or it would not be tried again after a pause
+                raise
             except (HydraError, OSError) as error:  # such as a disk that is too full for the weights
                 self.release(job_id)
                 if isinstance(error, CHAIN_OUTAGES):

@@ -159,3 +159,19 @@ async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
     with pytest.raises(BannedError):
         await agent.train(MagicMock(), MagicMock(), options, MagicMock())
     assert trainer.run.await_count == 1
+
+
+def test_a_night_of_sleep_is_no_stall(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    async def sleep_while_training() -> None:
+        events = asyncio.Queue[tuple[str, str]]()
+        options = TrainerOptions(tmp_path, follow=True, min_pay=1)
+        async with in_background(make_trainer(monkeypatch, options, events).run()):
+            assert await events.get() == ("entered", "")
+            loop = asyncio.get_running_loop()
+            awake = loop.time
+            monkeypatch.setattr(loop, "time", lambda: awake() + 8 * 3600)
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(events.get(), 0.3)
+
+    with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        runner.run(sleep_while_training())

@@ -1,5 +1,7 @@
 """Job selection with `--job auto`."""
 
+import asyncio
+import threading
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -13,6 +15,7 @@ from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import RegistrationError, require_stake
 from hydra_node.roles.trainer import selection
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS
@@ -122,3 +125,26 @@ async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
     )
     assert await finder.next_job() is job
     assert reports == [("taking no job while it is late", 0), ("waiting for a training job", 1)]
+
+
+async def test_a_pause_interrupts_the_trial_of_a_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    test_ended = threading.Event()
+    monkeypatch.setattr(selection, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(selection, "open_jobs", lambda *_: [7])
+    monkeypatch.setattr(selection, "load_spec", lambda *_: test_ended.wait())
+    reason, attended = MagicMock(return_value=""), asyncio.Queue[set[int]]()
+    options = TrainerOptions(tmp_path, availability=MagicMock(current_pause_reason=reason), follow=True)
+    finder = JobFinder(MagicMock(), MagicMock(), options, MagicMock(), lambda jobs: attended.put_nowait(set(jobs)))
+
+    async def search() -> None:
+        await finder.next_job()
+
+    try:
+        async with asyncio.timeout(30), in_background(search()):
+            assert await attended.get() == {7}
+            reason.return_value = "the computer is on battery power"
+            assert await attended.get() == set()
+            reason.return_value = ""
+            assert await attended.get() == {7}
+    finally:
+        test_ended.set()
