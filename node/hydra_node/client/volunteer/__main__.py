@@ -20,6 +20,7 @@ from pathlib import Path
 from filelock import FileLock, Timeout
 from msgspec.structs import replace
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
 from hydra_node.client import training
 from hydra_node.client.config import STANDARD_INPUT, Config
@@ -74,7 +75,8 @@ class Service:
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)
         session = Session(config, self.on_event, lambda _question: False, password)
-        _ = session.reader  # this reports an unreachable chain, for which a daemon's connection would wait in silence
+        reader = session.reader  # this reports an unreachable chain, for which a daemon would wait in silence
+        self.review_audits(reader)
         folder = Node(session).folder / "training"
         # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.
         options = TrainerOptions(folder, stake=0, min_pay=enrollment.min_pay_wei, follow=True)
@@ -86,9 +88,22 @@ class Service:
         if event.message:
             _log.info("%s", event)
         if isinstance(event, Notice) and event.topic in (Topic.EXPELLED, Topic.BANNED):
-            # A faulty machine would otherwise lose the rest of its stake in the next jobs.
-            reason = f"validators found a wrong result in job {event.job}, so this computer may be faulty"
+            self._pause_after_audit(event.job)
+
+    def review_audits(self, reader: ChainClient) -> None:
+        """Pause if the wallet was slashed while the computer was off. No trainer returns to such a job to say so."""
+        unfinished = Activity.starting(self.home, self.enrollment.wallet, folder_of(self.home)).jobs
+        for job_id in unfinished:
+            if reader.training.trainer(job_id, self.enrollment.address).banned:
+                self._pause_after_audit(job_id)
+
+    def _pause_after_audit(self, job_id: int | None) -> None:
+        """Pause once for each job. A faulty machine would otherwise lose the rest of its stake in the next ones."""
+        noted = folder_of(self.home) / f"failed-audit-{self.enrollment.escrow}-{job_id}"
+        if not noted.exists():
+            reason = f"validators found a wrong result in job {job_id}, so this computer may be faulty"
             pause.begin(self.home, pause.Pause(reason))
+            noted.touch()
 
     def _wait_after(self, error: Exception) -> None:
         self._publish(State.WAITING, str(error))

@@ -1,6 +1,7 @@
 """A pause of all trainers in a home. It is a file, so that it outlasts restarts of a trainer and of the computer."""
 
 import datetime
+import logging
 import time
 from pathlib import Path
 
@@ -8,6 +9,8 @@ import msgspec
 
 from hydra_node.client.volunteer import folder_of
 from hydra_node.system import filesystem
+
+_log = logging.getLogger(__name__)
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -25,7 +28,11 @@ class Pause(msgspec.Struct, frozen=True):
 def begin(home: Path, pause: Pause) -> None:
     """Pause the trainers, in place of any earlier pause."""
     filesystem.private_directory(folder_of(home))
-    filesystem.write_private(_file(home), msgspec.json.encode(pause))
+    try:
+        filesystem.write_private(_file(home), msgspec.json.encode(pause))
+    except OSError as error:
+        _file(home).write_bytes(b"")  # which fits on a full disk, and counts as a pause
+        _log.warning("cannot save the pause (%s), so it lasts until you resume", error.strerror)
 
 
 def end(home: Path) -> None:

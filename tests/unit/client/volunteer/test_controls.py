@@ -2,10 +2,12 @@
 
 import asyncio
 import datetime
+import errno
 import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -151,3 +153,22 @@ def test_a_failed_audit_pauses_until_the_owner_resumes(tmp_path: Path, volunteer
 def test_a_missing_keyring_has_a_remedy() -> None:
     with pytest.raises(HydraError, match="config set password_file"):
         saved_password.load("0x1")
+
+
+@pytest.mark.parametrize("is_banned", [False, True])
+def test_a_ban_while_the_computer_was_off_pauses_once(tmp_path: Path, volunteer: Volunteer, is_banned: bool) -> None:
+    activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, 1, job=3)))
+    service = Service(tmp_path, Enrollment(wallet="me", address="0x1", escrow="0x2", min_pay_wei=None, variables={}))
+    chain = MagicMock()
+    chain.training.trainer.return_value.banned = is_banned
+    service.review_audits(chain)
+    assert ("wrong result in job 3" in volunteer.status().paused) is is_banned
+    volunteer.resume()
+    service.review_audits(chain)
+    assert not volunteer.status().paused
+
+
+def test_a_full_disk_does_not_prevent_a_pause(volunteer: Volunteer, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.fsync", MagicMock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+    volunteer.pause()
+    assert volunteer.status().paused
