@@ -2,6 +2,7 @@
 
 import math
 import operator
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
@@ -95,6 +96,7 @@ MAX_SPEEDUP = 64.0
 MAX_HEAD_START = 0.4  # of the median compute time
 _FIELDS = operator.attrgetter("samples", "compute_seconds", "overhead_seconds", "wait_seconds", "send_seconds")
 _MIN_SECONDS = 1e-6
+_KEPT_PLANS = 4  # since a report may arrive late
 _NO_REPORT = Telemetry(0, math.nan, math.nan, math.nan)
 
 
@@ -115,6 +117,7 @@ class BatchPlanner:
         self._members: tuple[str, ...] = ()
         self._latest: dict[str, Telemetry] = {}
         self._check = TelemetryCheck((0,))
+        self._padded_plans = deque[dict[str, int]](maxlen=_KEPT_PLANS)
 
     def plan(self, batch: Batch, members: Sequence[str], telemetry: Mapping[str, Telemetry]) -> dict[str, int]:
         """Split the next global batch among the members.
@@ -138,6 +141,7 @@ class BatchPlanner:
             self._members = members
         sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool), self._check.cap)
         self._check.largest = float(sizes.max() / sizes.mean())
+        self._padded_plans.append(dict(zip(members, batch.padded(sizes).tolist(), strict=True)))
         return dict(zip(members, sizes.tolist(), strict=True))
 
     def _observe(self, telemetry: Mapping[str, Telemetry]) -> None:
@@ -151,6 +155,9 @@ class BatchPlanner:
             return
         self._latest.update(new)
         reported = np.array([_FIELDS(new.get(member, _NO_REPORT)) for member in self._members], dtype=np.float64)
+        # An inflated count would pass every check of the times, and make its sender look as much faster.
+        assigned = [max(plan.get(member, 0) for plan in self._padded_plans) for member in self._members]
+        reported[:, 0] = np.minimum(reported[:, 0], assigned)
         seconds = reported[:, 1:]
         compute, overhead, wait, send = np.where((seconds >= 0) & (seconds <= MAX_SECONDS), seconds, np.nan).T
         usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute >= _MIN_SECONDS)

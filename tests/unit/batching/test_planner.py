@@ -146,3 +146,13 @@ def test_one_unexplained_step_is_forgiven_despite_a_small_steady_gap() -> None:
         check.check(compute, none, np.array([0.5, 0.5, 0.5 - gap]), none)
         factors.append(check.factor[2])
     assert factors == pytest.approx([1.0, 1.0, 1.45, 1.0])
+
+
+@pytest.mark.parametrize("name", ["waterfill", "rl"])
+def test_an_overstated_sample_count_gains_nothing(name: str) -> None:
+    planner, reports = BatchPlanner(name), dict[str, Telemetry]()
+    for _ in range(10):
+        sizes = planner.plan(Batch(300), "abc", reports)
+        assert sizes["c"] <= 105
+        reports = {member: Telemetry(size, size / 100) for member, size in sizes.items()}
+        reports["c"] = Telemetry(10 * sizes["c"], sizes["c"] / 100)
