@@ -27,9 +27,10 @@ from hydra_node.errors import HydraError
 MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
 COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
-# Model-sized buffers of a trainer: state 3, contribution 1, shards 1, results 2, checkpoint 1, journal entry 2,
-# the sandbox's weights and gradient 2, and 2 for temporaries that the allocator retains
-VECTORS = 14
+# Model-sized buffers of a trainer or validator: state 3, contribution 1, shards 1, results 2, checkpoint 1,
+# journal entry 2, and 2 for temporaries that the allocator retains
+VECTORS = 12
+TRAINER_VECTORS = VECTORS + 2  # its weights and gradient are on both sides of its sandbox
 LOCAL_VECTORS = 4  # that local steps add: the initial weights, their change and the inner optimizer's state
 NODE_BYTES = 1000  # of a parsed graph, with what planning it leaves behind
 RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels, in one process
@@ -47,7 +48,7 @@ def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
     return spec.frozen_bytes + vector_bytes(spec.parameters, vectors)
 
 
-def vector_bytes(parameters: int, vectors: int = VECTORS) -> int:
+def vector_bytes(parameters: int, vectors: int = TRAINER_VECTORS) -> int:
     """Return the memory of the trainable weights, a gradient and `vectors` more copies."""
     return 4 * (2 + vectors) * parameters
 
@@ -79,7 +80,9 @@ def working_bytes(program: Program) -> int:
     return max(loading, training)
 
 
-def check_memory(spec: TrainingSpec, memory_limit: int | None, vectors: int = VECTORS, working: int = 0) -> None:
+def check_memory(
+    spec: TrainingSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0
+) -> None:
     """Raise InsufficientMemoryError unless `state_bytes` and `working` more bytes are available.
 
     `memory_limit` is the maximum resident memory of this process in bytes, or None for all that is available.

@@ -63,7 +63,7 @@ class _Job:
     spec: TrainingSpec
     input_bytes: int
     worker: WorkerOptions
-    vectors: int = profiler.VECTORS
+    vectors: int = profiler.TRAINER_VECTORS
     has_overrun: bool = False
     is_on_fallback: bool = False
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE, USABLE_SHARE
 from hydra_node.compute.engine import frozen as frozen_files
-from hydra_node.compute.engine.profiler import LOCAL_VECTORS, VECTORS, executor_bytes, vector_bytes
+from hydra_node.compute.engine.profiler import LOCAL_VECTORS, TRAINER_VECTORS, executor_bytes, vector_bytes
 from hydra_node.compute.engine.program import Graphs
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.graph import Graph, Operator
@@ -94,7 +94,7 @@ class MemoryPlanner:
         fixed_bytes = vector_bytes(parameters) + budget.batch_bytes
         available = JOB_SHARE * budget.machine_bytes - fixed_bytes
         # Whether the job takes local steps is decided later. Leave room for them, but never at the cost of precision.
-        comfortable = available - (vector_bytes(parameters, VECTORS + LOCAL_VECTORS) - vector_bytes(parameters))
+        comfortable = available - (vector_bytes(parameters, TRAINER_VECTORS + LOCAL_VECTORS) - vector_bytes(parameters))
         least_bytes = []
         for lossless in (True, False):
             encodings = self._encodings(lossless)
