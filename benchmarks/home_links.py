@@ -14,7 +14,8 @@ UPnP. It needs two idle cores, nftables and miniupnpd.
   the start of its first step to the end of its last. `one` runs the synchronous job that the planner makes for a single
   trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
 - `throughput` is the ratio of the samples per second, whatever the loss.
-- `relayed` is the bytes that any peer has relayed, over all that hosts have sent from the first step on.
+- `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
+  `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
 
 In the other cases, four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the
 last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2.
@@ -53,6 +54,7 @@ import subprocess
 import sys
 import time
 from collections.abc import AsyncIterator, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import urlsplit
@@ -111,6 +113,7 @@ UNITS = {
     "loss": "nats",
     "bytes": "B",
     "download_bytes": "B",
+    "relayed_download": "B",
     **dict.fromkeys(("time", "training", *StepTime._fields), "s"),
 }
 
@@ -281,6 +284,15 @@ def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, Timing]
     return steps
 
 
+def relayed_since(folder: Path, since: float) -> int:
+    """Return the bytes that all peers have logged as relayed after a Unix time. They log a few seconds late."""
+    lines = (line for path in folder.glob("logs/*.log") for line in path.read_text(encoding="utf-8").splitlines())
+    entries = [json.loads(line) for line in lines if relayed_bytes([line])]
+    return relayed_bytes(
+        each["message"] for each in entries if datetime.fromisoformat(each["time"]).timestamp() >= since
+    )
+
+
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
     """Compare six homes with one of them."""
     options = [f"--model={arguments.model}", f"--data={arguments.data}", f"--seed={arguments.seed}"]
@@ -290,8 +302,10 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
         limit = (f"--cpu-limit={CPU_LIMIT}", "--threads=1")
         trainers = [Node(f"trainer-{host + 1}", limit, wrapper=network.within(host)) for host in range(len(HOMES))]
         trained = train(network, folder, trainers, options, report)
-    logs = (path.read_text(encoding="utf-8") for path in folder.rglob("*.log"))
-    report.add("hydra", relayed=relayed_bytes(logs) / trained.sent, training=trained.seconds, samples=trained.samples)
+    started = min(timing.started for timing in trained.timings[0].values())
+    relayed = relayed_since(folder, started)
+    report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
+    report.add("hydra", training=trained.seconds, samples=trained.samples)
 
     with offline_ipfs(folder / SPONSOR) as ipfs:
         note("planning the same job for one trainer")
