@@ -113,7 +113,7 @@ def _trainers(report: Report) -> Iterator[Check]:
             passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
             yield Check(f"trainer {name}: rejoined and resumed training after SIGKILL", passed, str(facts))
         if part["cpu_limit"] < SLOW_MACHINE:
-            least = report["model"]["steps"] // (MAX_IDLE_STEPS + 1)
+            least = max(2, report["model"]["steps"] // (MAX_IDLE_STEPS + 1))  # its first turns come sooner
             yield Check(f"trainer {name}: a throttled machine kept getting work", facts["steps"] >= least, str(facts))
         if facts["expelled"] or facts["slashed_wei"]:
             accused.append(name)

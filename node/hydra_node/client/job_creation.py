@@ -30,7 +30,6 @@ from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
 from hydra_node.client.reference import warn_of_pixel_scale
 from hydra_node.client.requests import JobRequest
 from hydra_node.client.session import Session
-from hydra_node.compute.engine.profiler import TRAINER_RUNTIME_BYTES
 from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
@@ -363,12 +362,13 @@ def _describe_checking(price: Quote) -> str:
 
 def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
-    from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels
+    from hydra_node.compute.engine import profiler  # imports the kernels
 
     spec = plan.spec
     needs = price.needs
     offer = price.offer
     epochs = spec.steps * spec.global_batch / plan.train
+    memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
     exchange = "synchronous"
     if spec.local:
         exchange = f"every {spec.inner_steps} steps (DiLoCo)"
@@ -391,7 +391,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
-        "memory": f"about {decimal(TRAINER_RUNTIME_BYTES + state_bytes(spec) + plan.working_bytes)} per trainer",
+        "memory": f"about {decimal(memory)} per trainer",
         "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
         f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
         f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "

@@ -58,7 +58,7 @@ def test_helpers_that_libraries_start_run_nothing_from_the_folder(downloaded: Pa
     program.write_text(
         "import multiprocessing\n"
         "from hydra_node.cli.console import entry\n"
-        "def spawn():\n"
+        "def spawn(arguments):\n"
         "    helper = multiprocessing.get_context('spawn').Process(target=print)\n"
         "    helper.start()\n"
         "    helper.join()\n"

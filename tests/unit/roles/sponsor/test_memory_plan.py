@@ -62,7 +62,7 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
         while True:
             plan = traced().fastest_plan(Budget(machine_bytes))
             program = written(tmp_path / str(len(plans)), plan)
-            needed = profiler.state_bytes(program.spec) + profiler.executor_bytes(
+            needed = profiler.state_bytes(program.spec, profiler.TRAINER_VECTORS) + profiler.executor_bytes(
                 [graph for pair in program.graphs.values() for graph in pair], plan.encodings, plan.cache_weights
             )
             assert needed <= 1.01 * JOB_SHARE * machine_bytes  # the execution trace adds a few nodes
