@@ -292,7 +292,7 @@ class Trainer:
     async def _drop(self, reason: str) -> None:
         """Stop training for good. This trainer stays online, to claim the pay for its earlier work."""
         self._session.gave_up = GaveUp.DROPPED
-        await asyncio.to_thread(DroppedJobs(self._options.folder).add, self._job_id, reason)
+        await asyncio.to_thread(DroppedJobs(self._options.folder, self._client).add, self._job_id, reason)
         self._report(Notice(f"dropped job {self._job_id}: {reason}", Topic.JOB_FAILED))
 
     async def _give_up_if_stalled(self) -> None:
@@ -356,7 +356,7 @@ class Trainer:
             self._report(Notice(text, Topic.HANDOVER_FAILED))
         option = "" if self._options.follow else f" with --job {job_id}"  # the two cannot be combined
         text = (
-            f"to resume, rerun this command{option} before the job ends. Certified work is paid even if you do not:"
+            f"to resume, restart the trainer{option} before the job ends. Certified work is paid even if you do not:"
             f" check with `hydra-node job show {job_id}`, and collect with `hydra-node claim`"
         )
         self._report(Notice(text, Topic.INTERRUPTED))

@@ -4,6 +4,7 @@ import logging
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.ipfs.disk import atomic_write
@@ -18,9 +19,13 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True)
 class DroppedJobs:
-    """One file for each dropped job, below the trainer's `folder`. All methods block."""
+    """One file for each dropped job, below the trainer's `folder`. All methods block.
+
+    Every network counts its jobs from 1, so the files are kept apart by the network of `client`.
+    """
 
     folder: Path
+    client: ChainClient
 
     def add(self, job_id: int, reason: str) -> None:
         """Remember a job. A full disk must not keep the trainer from its pay, so it only causes a warning."""
@@ -42,4 +47,5 @@ class DroppedJobs:
         filesystem.remove(self._path(job_id))
 
     def _path(self, job_id: int) -> Path:
-        return self.folder / "dropped" / str(job_id)
+        network = f"{self.client.deployment.chain_id}-{self.client.escrow.address}"
+        return self.folder / "dropped" / network / str(job_id)

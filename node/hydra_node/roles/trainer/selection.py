@@ -164,7 +164,7 @@ class JobFinder:
         spec, terms = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
         job = StoredJob(job_id, spec, terms)
         is_new = not await asyncio.to_thread(registration.has_joined, self.client, job_id)
-        dropped = DroppedJobs(self.options.folder)
+        dropped = DroppedJobs(self.options.folder, self.client)
         if is_new and self.options.job_id is not None:
             await asyncio.to_thread(dropped.discard, job_id)
 
