@@ -13,6 +13,7 @@ from pathlib import Path
 from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.contracts import beacon, requirements
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.tx.transactions import funding_remedy
@@ -160,12 +161,15 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
 
 
 def check_balance(client: ChainClient, wallet: str, address: str) -> str:
-    """Check that the wallet can pay for gas and has tokens to stake or deposit."""
+    """Check that the wallet can pay for gas and has tokens. A volunteer may have staked all of them."""
     tokens = client.token.balance_of(address)
+    staked = sum(client.stakes.stake_of(role, address) for role in Role)
     coin = client.rpc.balance_of(address)
     enough = MIN_GAS * market_fees(client.rpc).limit
     found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
-    if not tokens or coin < enough:
+    if staked:
+        found += f", besides a stake of {client.currency.format(staked)}"
+    if tokens + staked == 0 or coin < enough:
         lacking = "ether" if coin < enough else client.currency.symbol
         raise HydraError(
             found,

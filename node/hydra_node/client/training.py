@@ -88,7 +88,7 @@ async def train_within(
     def apply(now: Limits) -> None:
         memory_bytes = int(now.memory_limit * 1e6)
         governed.worker = replace(
-            options.worker, threads=now.threads, cpu_limit=now.cpu_limit, memory_limit=memory_bytes
+            options.worker, threads=now.usable_threads, cpu_limit=now.cpu_limit, memory_limit=memory_bytes
         )
         host.exchange.uploads.set_rate(now.upload_limit and now.upload_limit * 1e6)
 

@@ -29,7 +29,7 @@ def test_call_that_fails_in_simulation_sends_nothing(hydra: Command) -> None:
     before = hydra("tx", "list", "--json").stdout
     refused = hydra("unstake", "--role", "validator")
     assert refused.returncode == 2
-    assert "nothing thawing" in refused.stderr
+    assert "unstake AMOUNT --role validator" in refused.stderr
     assert hydra("tx", "list", "--json").stdout == before
 
 

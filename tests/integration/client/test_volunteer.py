@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from hydra_node import Activity, Client, Config, HydraError, events
-from hydra_node.client import config
+from hydra_node.client import config, diagnosis
 from hydra_node.client.volunteer.onboarding import service_command
 from hydra_node.system import priority, supervisor
 from tests.support.commands import PASSWORD, run_in, save
@@ -121,6 +121,23 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     command(home, "stop", "--forget-password", password=PASSWORD)
     assert "no wallet password" in run_in(home, "volunteer", "start", password=None).stderr
     assert not [file for file in tmp_path.rglob("*") if file.is_file() and PASSWORD.encode() in file.read_bytes()]
+
+
+def test_the_start_at_login_passes_to_another_wallet(
+    operator: Client, home: Path, log_in: Callable[[], object]
+) -> None:
+    for wallet in ("me", "other"):  # the faucet's three accounts a day would not last for all tests
+        operator.devnet.fund(Client(Config(home=home, wallet=wallet), password=PASSWORD).create_wallet(), 500)
+    command(home, "start", operator.invite(), "--yes", "--at-login", password=PASSWORD)
+    command(home, "start", "--wallet", "other", "--yes", password=PASSWORD)
+    client = Client(Config.load(home=home, wallet="other"))
+    psutil.Process(reaches(client, "waiting").pid).kill()
+    reaches(client, "stopped", "killed")
+    log_in()
+    assert reaches(client, "waiting").wallet == "other"
+
+    session = client.session
+    assert "other has 0 HYDRA" in diagnosis.check_balance(session.reader, "other", session.address)
 
 
 def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -64,6 +64,7 @@ _TEMPLATES = {
     "OutsideRevealWindow": "reveals are accepted from {commitEnd:time} to {revealEnd:time}",
     "QuotaExhausted": "job {jobId} accepts no more accusations from {accuser} until its next round is final",
     "SignatureExpired": "the signature expired at {deadline:time}",
+    "NothingThawing": "no {role} stake is unbonding; begin with: hydra-node unstake AMOUNT --role {role}",
     "StillThawing": "the {role} stake can be withdrawn from {readyAt:time}",
 }
 

@@ -35,6 +35,8 @@ def start(
     Example: hydra-node volunteer start hydra://join/LINK
     """
     volunteer = open_client(output, account).volunteer
+    if at_login is False:
+        volunteer.start_at_login(enabled=False)  # first, or `start` would save the password for it
     volunteer.start(link, rpc=rpc, stake=stake, min_pay=min_pay)
     if at_login is None:
         if volunteer.status().starts_at_login:

@@ -56,7 +56,8 @@ class Volunteer:
         """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
 
         It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where. The trainer never
-        adds to the stake, so no more can be lost than was agreed to here.
+        adds to the stake, so no more can be lost than was agreed to here. If `start_at_login` is on, it passes to this
+        wallet, whose password is saved in the same way.
 
         Args:
             link: What `Client.invite` returned. Default: the client's network.
@@ -70,7 +71,8 @@ class Volunteer:
         """
         from hydra_node.client.volunteer import onboarding
 
-        return onboarding.start(self._session, link, rpc=rpc, stake=stake, min_pay=min_pay)
+        at_login = self._login_entry().exists()
+        return onboarding.start(self._session, link, rpc=rpc, stake=stake, min_pay=min_pay, at_login=at_login)
 
     def stop(self) -> bool:
         """Stop the trainer and its start at login, and return whether it was running. The stake stays in place."""

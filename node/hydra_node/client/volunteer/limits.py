@@ -81,9 +81,14 @@ class Limits:
         cores = psutil.cpu_count(logical=False) or 1
         return cls(threads=max(1, cores // 2), busy_limit=VOLUNTEER_BUSY_LIMIT)
 
+    @property
+    def usable_threads(self) -> int:
+        """At most the computer's threads. More would only wait for each other, and dilute the measured CPU time."""
+        return min(self.threads, psutil.cpu_count() or self.threads)
+
     def describe(self) -> dict[str, str]:
         """Return the limits in words, by subject."""
-        processor = f"{self.threads} of {psutil.cpu_count()} threads, at {self.priority} priority"
+        processor = f"{self.usable_threads} of {psutil.cpu_count()} threads, at {self.priority} priority"
         if self.cpu_limit < 1:
             processor += f", {self.cpu_limit:.0%} of the time"
         when_busy = f"pause if they use over {self.busy_limit:.0%} of the processor"

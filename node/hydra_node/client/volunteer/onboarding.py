@@ -14,7 +14,7 @@ from hydra_node.client.node import Node
 from hydra_node.client.registry import Rank, processes
 from hydra_node.client.session import Session
 from hydra_node.client.volunteer import LOG_FILE, activity, folder_of, pause, saved_password
-from hydra_node.client.volunteer.enrollment import Enrollment, unsaved_settings
+from hydra_node.client.volunteer.enrollment import Enrollment, lasting_password_file, unsaved_settings
 from hydra_node.client.volunteer.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import AwaitingFunds, Busy, Staked, VolunteerStarted
@@ -29,7 +29,7 @@ FUNDS_POLL_SECONDS = 3.0
 START_SECONDS = 300.0  # at low priority, on a computer that may be busy
 
 
-def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount) -> int:
+def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount, at_login: bool) -> int:
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
@@ -56,6 +56,8 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
     )
     if pid is None or enrollment != Enrollment.load(home):
         password = verified_password(session)
+        if at_login and not lasting_password_file(session.config):
+            _save_for_login(session, password)
         session.report(Busy("starting the trainer"))
         background.stop(folder_of(home), background.STOP_SECONDS)
         enrollment.save(home)
@@ -82,6 +84,16 @@ def verified_password(session: Session) -> Password:
             return saved
     session.unlock()
     return session.password()
+
+
+def _save_for_login(session: Session, password: Password) -> None:
+    """Keep the start at login working, since it may have been set up with another wallet or a password file."""
+    try:
+        saved_password.save(session.address, password)
+    except HydraError as error:  # as over SSH, from where the trainer must still start
+        session.note(f"warning: the trainer may not start at the next login: {error}")
+    else:
+        session.note("the wallet's password is in the system's keyring, for the start at login")
 
 
 def _least_pay(session: Session, min_pay: Amount) -> int | None:

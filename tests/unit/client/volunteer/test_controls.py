@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from unittest.mock import MagicMock
 
+import psutil
 import pytest
 
 from hydra_node import Client, Config, HydraError, Limits, Volunteer
@@ -148,6 +149,11 @@ def test_a_failed_audit_pauses_until_the_owner_resumes(tmp_path: Path, volunteer
     enrollment = Enrollment(wallet="me", address="0x1", escrow="0x2", min_pay_wei=None, variables={})
     Service(tmp_path, enrollment).on_event(Notice("banned", Topic.BANNED, job=3))
     assert "wrong result in job 3" in volunteer.status().paused
+
+
+def test_a_trainer_uses_no_more_threads_than_the_computer_has() -> None:
+    assert Limits(threads=1).usable_threads == 1
+    assert Limits(threads=1024).usable_threads == psutil.cpu_count()
 
 
 def test_a_missing_keyring_has_a_remedy() -> None:
