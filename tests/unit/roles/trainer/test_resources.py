@@ -24,7 +24,7 @@ def test_a_job_beyond_the_memory_limit_is_refused(monkeypatch: pytest.MonkeyPatc
 
     monkeypatch.setattr("psutil.Process", Process)
     program = digits_program()
-    needed = 50_000_000 + profiler.state_bytes(program.spec, profiler.TRAINER_VECTORS) + profiler.working_bytes(program)
+    needed = 50_000_000 + profiler.state_bytes(program.spec) + profiler.working_bytes(program)
     assert profiler.measure(profiler.build_model_within_memory(program, "cpu", needed), DATA) > 0
     with pytest.raises(InsufficientMemoryError, match="memory-limit"):
         profiler.build_model_within_memory(program, "cpu", needed - 1)
