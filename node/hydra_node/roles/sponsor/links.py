@@ -20,6 +20,7 @@ MIN_LOCAL_STEPS, MAX_LOCAL_STEPS = 20, 500  # the minimum sends 100 times less t
 OUTER_OPTIMIZER = {"lr": 1.0, "momentum": 0.7}
 INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight its first batches and waste the last
 INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
+DAMPING = 0.6  # AdamW's epsilon at a raised rate, over the root mean square of a gradient of norm 1
 
 
 class Links(NamedTuple):
@@ -86,6 +87,9 @@ def with_local_steps(spec: TrainingSpec, count: int, max_lr: float = 0.0) -> Tra
         # batch. At the same rate, the mean of their updates would be that much shorter than a synchronous one.
         compensated = min(max_lr, spec.optimizer.lr * math.sqrt(spec.min_trainers))
         fields["optimizer"]["lr"] = max(spec.optimizer.lr, float(f"{compensated:.1e}"))
+        if compensated >= 2 * spec.optimizer.lr:
+            # At such a rate, the weights whose gradients are mostly noise would wander off after every restart.
+            fields["optimizer"]["eps"] = float(f"{DAMPING / math.sqrt(spec.parameters):.1e}")
     changes = {
         "steps": steps,
         "global_batch": spec.global_batch * count,

@@ -76,7 +76,9 @@ def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, row
 )
 def test_local_steps_raise_the_learning_rate_only_as_far_as_allowed(links: Links, lr: float) -> None:
     spec = apply_overrides(SPEC.replace(min_trainers=4), {"optimizer": {"name": "adamw", "lr": 0.001}})
-    assert chosen(links, 50, spec).optimizer.lr == lr
+    optimizer = chosen(links, 50, spec).to_dict()["optimizer"]
+    assert optimizer["lr"] == lr
+    assert (optimizer["eps"] > 1e-5) == (lr == 0.002), "only a doubled rate is damped"
 
 
 def test_throughput_includes_the_inner_optimizer() -> None:
