@@ -78,7 +78,7 @@ BENCHMARKS = (
         "memory and time of LoRA on 1,024 tokens, against peft with gradient checkpointing",
         options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct", "--bits", "16"),
     ),
-    Benchmark("gateway", "the share of its browsers' work that a gateway repeats"),
+    Benchmark("gateway", "how much faster simulated phones make a gateway"),
     Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
     Benchmark(
         "campaigns",

@@ -1,204 +1,185 @@
-"""A gateway's profit and risk: `python -m benchmarks.gateway [--workers N ...] [--stake HYDRA ...] [--json PATH]`.
+"""How much faster 16 phones make a gateway: `python -m benchmarks.gateway [--seed N] [--json PATH]`.
 
-The job has the default reward and 300 steps, and the gateway is assigned half of each. Scripted workers in a second
-process connect over real WebSockets, compute the gradients of a small CNN and sign them. There is no chain: work counts
-as certified two segments later, and gas is not counted. The default stakes are that of `job create`, and the lowest
-that validators accept for this job, which needs a high audit rate and segments of one step.
+The pool and the ledger are the real ones. The phones, the model and the chain are simulated (`harness.virtual_phones`).
+The gateway is one of two trainers, with 64 micro-batches in each of a job's 300 steps, and the job has the stake that
+`job create` chooses for the default reward. Times and sizes are those of MiniLM with LoRA of rank 8 at 512 tokens, as
+`benchmarks.browser_speed` measures them. Each phone has 10 Mbit/s in each direction and a round trip of 50 ms. Its
+speed is up to 20% off the measured one, and each of its times varies by 10%. The gateway's link is unlimited.
 
-Computation is priced as a fraction of what the job pays for it. At 100%, no trainer profits, and the gateway's profit
-is its advantage over a trainer that computes as many samples.
-
-The attacker works honestly, returns one false result, and accuses the gateway if that is not caught. Its figures are
-expectations under the ledger's rule, at the step that is best for it, against stopping honestly at that step.
+- `invited` phones have the default cap, and `strangers` are new. `returning` ones have worked for job after job until
+  all have a full bond; each job ends before the next begins.
+- `speedup` is the gateway's time alone over its time with phones, in the first steps of a job, trials included. The CPU
+  time that the pool really takes to hash, add and record full-size vectors is added to the second.
+- `checked` is the fraction of the accepted results that the gateway recomputes, and `late` the fraction of the assigned
+  work that arrives too late to be paid.
+- `income` is what the gateway keeps in a second, against computing alone.
+- `first_bond` and `all_bonds` are the hours of training until one phone, or all, are checked at the lowest rate.
 """
 
 import argparse
-import asyncio
 import itertools
-import multiprocessing
+import sys
 import tempfile
 import time
-from dataclasses import replace
+from collections.abc import Iterator
+from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from types import SimpleNamespace
+from typing import Any, cast
 
-import aiohttp
 import numpy as np
 
 from benchmarks.support import result
-from harness.browser_jobs import cnn_program, random_samples
-from harness.scripted_browsers import JOB_ID, ScriptedBrowser, served
-from hydra_node.compute.engine.model import FlatModel
-from hydra_node.compute.engine.program import load_program
-from hydra_node.compute.optim import optimizers
-from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs import deterrence
-from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
-from hydra_node.web.gateway.protocol import result_digest
+from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.model import Gradient, empty_trace
+from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.protocol.jobs import pace, pricing
+from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.web.gateway.devices import DEFAULT_CAP
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger
+from hydra_node.web.gateway.pool import ComputeOptions
 
-SAMPLES_PER_WORKER = 16
-COMPARE_EVERY = 10
+PARAMETERS = 341_770
+NATIVE_SECONDS, BROWSER_SECONDS = 0.55, 1.3  # for one micro-batch
+PHONES = 16
+LINK_SPEED = 10e6 / 8
+MICRO_BATCHES, ROWS = 64, 8
+SHARE = MICRO_BATCHES * ROWS
+STEPS, MEASURED_STEPS = 300, 30
 HYDRA = 10**18
-TRAINER_PAY = 1900 * HYDRA  # the default reward, less the validators' fee
-TRAINERS = 2
-PRICES = (0.0, 0.25, 1.0)  # of computation, as a fraction of the job's rate
+MARKET = pricing.Market(84532, 5, HYDRA, least_fee=20 * HYDRA, usual_stake=100 * HYDRA, highest_stake=10_000 * HYDRA)
+REWARD = 2000 * HYDRA
+OPTIONS = ComputeOptions()
+CASES = ("invited", "returning", "strangers")
+UNITS = {"first_bond": "h", "all_bonds": "h"}
 
-Metrics = dict[tuple[str, str], list[float]]
-"""Measurements by name and unit."""
+
+def default_job(native_seconds: float) -> StoredJob:
+    spec = make(
+        dataset="simulated",
+        program="simulated",
+        first_gradient=UNKNOWN_DIGEST,
+        optimizer={"name": "adamw", "lr": 1e-3},
+        parameters=PARAMETERS,
+        global_batch=2 * SHARE,
+        steps=STEPS,
+        seed=1,
+        audit_rate=0.05,
+        min_trainers=2,
+        browsers=True,
+    )
+    return StoredJob(1, spec, pricing.price(spec, ROWS / native_seconds, MARKET, pricing.Choices(REWARD)).terms)
 
 
-class Terms(NamedTuple):
-    """A job as its gateway sees it: the `samples` of its share of each step, and `rate` and `stake` in wei."""
+def constant_model(size: int) -> Any:
+    """Return a stand-in for a model, whose every gradient is the same."""
+    term = Gradient(np.ones(size, np.float32), 1.0, empty_trace())
+    batches = [MicroBatch(0, {}, ROWS)] * MICRO_BATCHES
+    program = SimpleNamespace(micro_batches=lambda _: batches, gradient_operations=lambda _: 1)
+    vector = np.zeros(size, np.float32)
+    return SimpleNamespace(program=program, parameters=vector, vector=vector.copy, micro_gradient=lambda _: term)
 
-    steps: int
-    samples: int
-    rate: int
-    stake: int
+
+@dataclass
+class Simulation:
+    """Consecutive jobs of one gateway and the same phones."""
+
+    ledger: Ledger
+    arguments: argparse.Namespace
+    job: StoredJob
+    job_id: int = 0
 
     @property
-    def uncertified_steps(self) -> int:
-        """The most steps that can await their certificate, with the longest segments that the stake allows."""
-        return LEAD_SEGMENTS * deterrence.longest_segment(TRAINERS * self.samples * self.rate, self.stake)
+    def terms(self) -> WageTerms:
+        return WageTerms.of(self.job, OPTIONS.commission)
 
-    def certified_samples(self, step: int) -> int:
-        """Return the gateway's samples that are certainly certified before `step`."""
-        return max(0, step - self.uncertified_steps) * self.samples
+    def next_job(self, vector_size: int) -> tuple[VirtualGateway, list[Phone]]:
+        self.job_id += 1
+        terms = self.ledger.open_job(self.job_id, self.terms)
+        seed = 1000 * self.arguments.seed + self.job_id
+        model = constant_model(vector_size)
+        gateway = VirtualGateway(model, self.ledger, self.job_id, terms, options=OPTIONS, seed=seed)
+        gateway.seconds = self.arguments.native_seconds
+        transfer = 4 * PARAMETERS / LINK_SPEED
+        seconds = (self.arguments.browser_seconds * np.linspace(0.8, 1.2, PHONES)).tolist()
+        return gateway, [gateway.connect(n, Device(each, transfer, transfer)) for n, each in enumerate(seconds)]
 
-
-class Lie(NamedTuple):
-    """The expected outcome of one false result, in wei."""
-
-    caught: float
-    liars_gain: float
-    gateways_loss: float
-
-
-def best_lie(ledger: WageLedger, terms: Terms) -> Lie:
-    """Return the outcome for the browser that has the most pay at stake, and so is checked the least."""
-    accounts = ledger.state.accounts
-    liar = max(accounts, key=lambda each: accounts[each].samples, default=BrowserId("", ""))
-    caught = ledger.check_probability(liar, SAMPLES_PER_WORKER)
-    forfeit = caught * ledger.collateral(liar)
-    wage = ledger.state.wage(SAMPLES_PER_WORKER)
-    accusers_reward = terms.stake - float(deterrence.penalty(terms.stake))
-    gain = (1 - caught) * (accusers_reward + wage) - forfeit
-    loss = (1 - caught) * (worst_loss(terms) + wage) - forfeit
-    return Lie(caught, gain, loss)
-
-
-def worst_loss(terms: Terms) -> int:
-    """Return what a conviction costs the gateway, apart from later earnings: its stake and its uncertified pay."""
-    return terms.stake + terms.uncertified_steps * terms.samples * terms.rate
-
-
-def profits(state: LedgerState, terms: Terms) -> Metrics:
-    """Return what an honest job leaves to the gateway and to its browsers."""
-    earned = terms.steps * terms.samples * terms.rate
-    payments = state.payments(earned)
-    kept = earned - sum(payments.values())
-    computed_pay = state.computed * terms.rate
-    metrics: Metrics = {
-        ("workers paid", "workers"): [len(payments)],
-        ("pay of all workers", "HYDRA"): [sum(payments.values()) / HYDRA],
-        ("delegated samples that are checked", "%"): [100 * state.checked / state.delegated],
-    }
-    for price in PRICES:
-        metrics[f"profit, computation at {price:.0%} of the rate", "HYDRA"] = [(kept - price * computed_pay) / HYDRA]
-    metrics["price of computation at which it breaks even", "%"] = [100 * kept / computed_pay]
-    return metrics
-
-
-def risks(lies: list[Lie], terms: Terms) -> Metrics:
-    """Return the figures of the attacker, given the outcome of a lie after each step."""
-    return {
-        ("lowest chance to catch a lie", "%"): [100 * min(lie.caught for lie in lies)],
-        ("liar's expected gain, at best", "HYDRA"): [max(lie.liars_gain for lie in lies) / HYDRA],
-        ("liar's expected gain, at the last step", "HYDRA"): [lies[-1].liars_gain / HYDRA],
-        ("expected loss to a saboteur, at worst", "HYDRA"): [max(lie.gateways_loss for lie in lies) / HYDRA],
-        ("loss if a lie gets through", "HYDRA"): [worst_loss(terms) / HYDRA],
-    }
-
-
-def run_workers(
-    url: str, workers: int, spec: TrainingSpec, folder: Path, ready: "multiprocessing.synchronize.Event"
-) -> None:
-    model = FlatModel.of(load_program(spec, folder.iterdir()))
-
-    async def main() -> None:
-        async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as http:
-            browsers = [ScriptedBrowser(number, model) for number in range(workers)]
-            sockets = [await each.connect(http, url, number) for number, each in enumerate(browsers)]
-            ready.set()
-            await asyncio.gather(*map(ScriptedBrowser.work, browsers, sockets))
-
-    asyncio.run(main())
-
-
-async def measure(workers: int, steps: int, stake: int, folder: Path) -> Metrics:
-    """Train for `steps`, with a `stake` in wei."""
-    share = SAMPLES_PER_WORKER * (workers + 1)
-    terms = Terms(steps, share, TRAINER_PAY // (TRAINERS * steps * share), stake)
-    program_folder = folder / "program"
-    program_folder.mkdir()
-    program = cnn_program(program_folder, (8, 8), SAMPLES_PER_WORKER)
-    program = replace(program, spec=program.spec.replace(steps=steps))
-    rng = np.random.default_rng(1)
-    data, model = random_samples(program, 2000, rng), FlatModel.of(program)
-    optimizer = optimizers.build(program.spec)
-    seconds: list[float] = []
-    cpu, native, different, lies = [], [], [], []
-
-    def certified() -> int:
-        return terms.certified_samples(len(seconds))
-
-    path = ledger_path(folder, JOB_ID)
-    async with served(program, folder, rate=terms.rate, stake=stake, certified_samples=certified) as gateway:
-        context = multiprocessing.get_context("spawn")
-        ready = context.Event()
-        process = context.Process(target=run_workers, args=(gateway.url, workers, program.spec, program_folder, ready))
-        process.start()
-        assert await asyncio.to_thread(ready.wait, 300), "the workers did not connect"
+    def train(self, gateway: VirtualGateway, steps: int) -> Iterator[None]:
+        """Take steps, and yield whenever a segment has been certified, which happens one segment later."""
+        segment = pace.segment_steps(self.job.spec, self.job.terms)
         for step in range(steps):
-            batch = data.take(rng.integers(0, len(data), share))
-            started, used = time.monotonic(), time.process_time()
-            found = await asyncio.to_thread(gateway.gradient, step, model, batch)
-            seconds.append(time.monotonic() - started)
-            cpu.append(time.process_time() - used)
-            if step % COMPARE_EVERY == 0:
-                used = time.thread_time()
-                different.append(result_digest(found) != result_digest(model.gradient(batch)))
-                native.append(time.thread_time() - used)
-            lies.append(best_lie(WageLedger(path, LedgerState.read(path), certified), terms))
-            optimizer.update(step, model.parameters, found.vector)
-    await asyncio.to_thread(process.join)
-    state = LedgerState.read(path)
-    quarter = slice(steps * 3 // 4, None)
-    return {
-        **profits(state, terms),
-        **risks(lies, terms),
-        ("workers banned", "workers"): [sum(each.banned for each in state.accounts.values())],
-        ("step, last quarter", "s"): seconds[quarter],
-        ("CPU against computing alone, last quarter", "%"): [100 * x / np.median(native) for x in cpu[quarter]],
-        ("compared gradients that differ from one process", "steps"): [sum(different)],
-    }
+            gateway.step = step
+            gateway.gradient(cast(Samples, None))
+            if step >= 2 * segment and step % segment == 0:
+                self.ledger.certify(self.job_id, dict.fromkeys(range(step - 2 * segment, step - segment), SHARE))
+                yield
+
+    def earn_bonds(self) -> dict[str, float]:
+        """Run jobs until every phone has a full bond. The vectors are short, but take as long to send."""
+        enough = (1 - OPTIONS.check_rate) * self.terms.liability
+        hours = 0.0
+        figures: dict[str, float] = {}
+        while "all_bonds" not in figures:
+            gateway, phones = self.next_job(vector_size=1)
+            bonded = 0
+            for _ in self.train(gateway, STEPS):
+                backing = self.ledger.pledge(self.job_id, [phone.visitor for phone in phones])
+                bonded = sum(wei >= enough for wei in backing.values())
+                for name in itertools.compress(("first_bond", "all_bonds"), (bonded, bonded == PHONES)):
+                    figures.setdefault(name, hours + gateway.now / 3600)
+                    figures.setdefault(f"{name}_job", self.job_id)
+            hours += gateway.now / 3600
+            self.ledger.close_job(self.job_id, STEPS, STEPS * SHARE * self.terms.rate)
+            print(f"job {self.job_id}: {bonded} phones have a full bond", file=sys.stderr)
+        return figures
+
+    def measure(self) -> dict[str, float]:
+        gateway, phones = self.next_job(PARAMETERS)
+        started = time.process_time()
+        list(self.train(gateway, MEASURED_STEPS))
+        seconds = gateway.now + time.process_time() - started
+        book = self.ledger.books()[self.job_id]
+        speedup = MEASURED_STEPS * MICRO_BATCHES * gateway.seconds / seconds
+        kept = 1 - book.terms.wage(book.delegated) / (MEASURED_STEPS * SHARE * book.terms.rate)
+        return {
+            "speedup": speedup,
+            "checked": book.checked / max(1, book.delegated),
+            "late": 1 - book.delegated / max(1, sum(phone.assigned for phone in phones)),
+            "income": kept * speedup,
+        }
+
+
+def run_case(case: str, arguments: argparse.Namespace) -> dict[str, float]:
+    with tempfile.TemporaryDirectory() as folder, Ledger.opened(Path(folder) / "ledger.sqlite") as ledger:
+        simulation = Simulation(ledger, arguments, default_job(arguments.native_seconds))
+        if case == "invited":
+            for number in range(PHONES):
+                invite(ledger, visitor(number).signer, int(DEFAULT_CAP) * HYDRA)
+        bonding = simulation.earn_bonds() if case == "returning" else {}
+        return simulation.measure() | bonding
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("--workers", type=int, nargs="+", default=[3, 8])
-    parser.add_argument("--stake", type=int, nargs="+", default=[100, 17], help="in HYDRA")
-    parser.add_argument("--steps", type=int, default=300)
-    parser.add_argument("--json", type=Path, help="write the results to this file")
-    options, rows = parser.parse_args(), []
-    for workers, stake in itertools.product(options.workers, options.stake):
-        with tempfile.TemporaryDirectory() as folder:
-            metrics = asyncio.run(measure(workers, options.steps, stake * HYDRA, Path(folder)))
-        case = f"{workers} workers, stake {stake}"
-        for (metric, unit), values in metrics.items():
-            rows.append(result.row(case, "gateway", metric, unit, values))
-            print(f"{case:24}{metric:52}{rows[-1]['median']:9.2f} {unit}", flush=True)
-    result.write(options.json, "gateway", rows, ("numba", "aiohttp"))
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--case", choices=CASES, action="append", help="default: all")
+    add("--native-seconds", type=float, default=NATIVE_SECONDS, help="the gateway's time for a micro-batch")
+    add("--browser-seconds", type=float, default=BROWSER_SECONDS, help="a phone's time for a micro-batch")
+    add("--seed", type=int, default=1)
+    add("--json", type=Path, help="write the results to this file")
+    arguments = parser.parse_args()
+    job = default_job(arguments.native_seconds)
+    liability = WageTerms.of(job, OPTIONS.commission).liability
+    print(f"stake {job.terms.stake / HYDRA:.0f} HYDRA, full bond {liability / HYDRA:.0f} HYDRA")
+    rows = []
+    for case in arguments.case or CASES:
+        for metric, value in run_case(case, arguments).items():
+            rows.append(result.row(case, "gateway", metric, UNITS.get(metric, ""), [value]))
+            print(f"{case:12}{metric:16}{value:8.3f} {UNITS.get(metric, '')}", flush=True)
+    result.write(arguments.json, "gateway", rows, ("numpy",))
 
 
 if __name__ == "__main__":

@@ -104,7 +104,7 @@ def _program(
         steps=1000,
         seed=1,
         audit_rate=0,
-        browser_wait=30,
+        browsers=True,
         **counts._asdict(),
     )
     return load_program(spec, folder.iterdir())

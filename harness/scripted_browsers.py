@@ -6,7 +6,8 @@ import hashlib
 import json
 import math
 import struct
-from collections.abc import AsyncIterator, Callable
+import time
+from collections.abc import AsyncIterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
@@ -19,13 +20,16 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.engine.layout import MicroBatch
-from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient
 from hydra_node.protocol.jobs.job import StoredJob
 from hydra_node.web.gateway import protocol
-from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.compute import ComputeService
 from hydra_node.web.gateway.download import prepare_download
+from hydra_node.web.gateway.pay import invitations
+from hydra_node.web.gateway.pay.ledger import Ledger
+from hydra_node.web.gateway.pool import ComputeOptions
 from hydra_node.web.gateway.server import Gateway
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
@@ -33,10 +37,21 @@ JOB_ID = 1
 RATE = 10**15
 
 
+class SlowModel(FlatModel):
+    """The model of a gateway that is slow enough for browsers to help it with a tiny job."""
+
+    seconds = 0.05
+
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        time.sleep(self.seconds)
+        return super().micro_gradient(batch)
+
+
 class ScriptedBrowser:
     """A browser with the key `number`, paid to its own address. Browsers on one event loop can share a `model`."""
 
-    def __init__(self, number: int, model: FlatModel) -> None:
+    def __init__(self, number: int, model: FlatModel, gateway: str = GATEWAY.address) -> None:
+        self._gateway = gateway
         self.wallet, self._model = Wallet.from_key(hashlib.sha256(b"%d" % number).digest()), model
         self.address, self._session = self.wallet.address.lower(), ""
         self._parameters = np.zeros(0, np.float32)
@@ -45,10 +60,22 @@ class ScriptedBrowser:
         """Open and authenticate a WebSocket, as if through a proxy from a public /24 `subnet`."""
         headers = {"X-Forwarded-For": f"11.0.{subnet}.1"}
         socket = await http.ws_connect(f"{url}/compute/socket/{JOB_ID}", headers=headers, max_msg_size=0)
-        self._session = protocol.session(GATEWAY.address, JOB_ID, await socket.receive_str(), self.address)
+        self._session = protocol.session(self._gateway, JOB_ID, await socket.receive_str(), self.address)
         signature = self.wallet.sign_message(self._session)
         await socket.send_json({"payout": self.address, "signature": f"0x{signature.hex()}"})
         return socket
+
+    async def account(self, http: aiohttp.ClientSession, url: str) -> Any:
+        """Return what the gateway says about this key's money."""
+        async with http.get(f"{url}/compute/accounts/{self.address}", raise_for_status=True) as response:
+            return await response.json()
+
+    async def withdraw(self, http: aiohttp.ClientSession, url: str) -> Any:
+        """Ask for the bond for the first time, and return the account. Raises aiohttp.ClientResponseError."""
+        signature = self.wallet.sign_message(protocol.withdrawal(self._gateway, 0, self.address))
+        request = {"signer": self.address, "payout": self.address, "signature": f"0x{signature.hex()}"}
+        async with http.post(f"{url}/compute/withdrawals", json=request, raise_for_status=True) as response:
+            return await response.json()
 
     def answer(self, assignment: bytes) -> bytes:
         """Return the signed, correct result."""
@@ -58,14 +85,15 @@ class ScriptedBrowser:
         self._model.load(self._parameters)
         result = self._model.micro_gradient(_decode(assignment[12 + 4 * size :], samples))
         signature = self.wallet.sign_message(f"{self._session}:{number}:{protocol.result_digest(result)}")
-        header = struct.pack("<I65s3x", number, signature)
+        header = struct.pack("<If65s3x", number, 0.0, signature)
         return header + result.vector.tobytes() + result.trace.tobytes() + struct.pack("<f", result.loss)
 
     async def work(self, socket: Any) -> None:
         """Answer assignments until the socket closes."""
         with contextlib.suppress(ConnectionError):
             async for message in socket:
-                await socket.send_bytes(self.answer(message.data))
+                if message.data:
+                    await socket.send_bytes(self.answer(message.data))
 
 
 def _decode(encoded: bytes, samples: int) -> MicroBatch:
@@ -84,18 +112,18 @@ class Served(NamedTuple):
 
     url: str
     gradient: RemoteGradient
+    ledger: Ledger
+
+    def invite(self) -> str:
+        """Return the link of a new invitation that covers the job."""
+        with self.ledger.transaction() as db:
+            invitations.remember_page(db, f"{self.url}/")
+            return invitations.create(db, 10**30).link
 
 
 @contextlib.asynccontextmanager
-async def served(
-    program: Program,
-    folder: Path,
-    *,
-    rate: int = RATE,
-    stake: int = 10 * RATE,
-    certified_samples: Callable[[], int] = lambda: 10**9,
-) -> AsyncIterator[Served]:
-    """Offer a job on loopback, with the default commission. `rate` and `stake` are in wei."""
+async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int = 10 * RATE) -> AsyncIterator[Served]:
+    """Offer a job on loopback, on default terms. `rate` and `stake` are in wei."""
     client = SimpleNamespace(
         address=GATEWAY.address,
         currency=HYDRA_TOKEN,
@@ -103,8 +131,9 @@ async def served(
         deployment=SimpleNamespace(chain_id=1),
         escrow=SimpleNamespace(address="0xe5c0"),
     )
-    service = ComputeService(cast(ChainClient, client), folder, ComputeOptions(), lambda _: certified_samples())
     job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1))
-    server = Gateway(service.routes(), behind_proxy=True)
-    async with server.running("127.0.0.1", 0) as port, service.offering(job, prepare_download(program)) as remote:
-        yield Served(f"http://127.0.0.1:{port}", remote)
+    with Ledger.opened(folder / "ledger.sqlite") as ledger:
+        service = ComputeService(cast(ChainClient, client), ledger, ComputeOptions(), keep_inputs=lambda _: None)
+        server = Gateway(service.routes(), behind_proxy=True)
+        async with server.running("127.0.0.1", 0) as port, service.offering(job, prepare_download(program)) as remote:
+            yield Served(f"http://127.0.0.1:{port}", remote, ledger)

@@ -67,6 +67,8 @@ if TYPE_CHECKING:
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
     from hydra_node.web.dashboard.service import run_dashboard as run_dashboard
+    from hydra_node.web.gateway.devices import GatewayDevices as GatewayDevices
+    from hydra_node.web.gateway.pay.invitations import Invitation as Invitation
     from hydra_node.web.gateway.service import GatewayOptions as GatewayOptions
     from hydra_node.web.gateway.service import run_gateway as run_gateway
 
@@ -83,8 +85,10 @@ _MODULES = {
     "Earning": "client.volunteer.earnings",
     "ExactTrainer": "compute.exact_trainer",
     "Finding": "client.diagnosis",
+    "GatewayDevices": "web.gateway.devices",
     "GatewayOptions": "web.gateway.service",
     "HydraError": "errors",
+    "Invitation": "web.gateway.pay.invitations",
     "Job": "client.jobs",
     "JobRequest": "client.requests",
     "JobStatus": "client.jobs",

@@ -89,6 +89,7 @@ class Topic(StrEnum):
     AWAITING_COMMITTEE = auto()
     AWAITING_SETTLEMENT = auto()
     BANNED = auto()
+    LIAR_TRACED = auto()  # a gateway has found the browser that got it convicted
     EXPELLED = auto()
     HANDOVER_FAILED = auto()
     JOB_EXPIRED = auto()
@@ -578,10 +579,15 @@ class GatewayStarted(Event, frozen=True, tag="gateway"):
 
 
 class GatewayResult(Event, frozen=True):
-    """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`."""
+    """How a job's pay was divided, and the samples that the gateway `computed`, `delegated` and `checked`.
+
+    `forfeited_wei` is what `banned` browsers lost, and `held_wei` all bonds that the gateway's wallet now holds.
+    """
 
     browsers_wei: int
     own_wei: int
+    forfeited_wei: int
+    held_wei: int
     computed: int
     delegated: int
     checked: int

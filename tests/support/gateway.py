@@ -8,13 +8,15 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
 from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
 
 from tests.support.browser import FLAGS, require_browser
+from tests.support.training.trainers import TrainerProcess, run, stop
+from tests.support.validator.audited_job import STAKE
 from tests.support.validator.validators import PASSWORD, World
 
 HOST = "gateway.test"
@@ -104,3 +106,24 @@ def open_page(phone: BrowserContext, url: str) -> Page:
     page.on("pageerror", lambda error: print(error.stack))
     page.goto(url)
     return page
+
+
+@contextlib.asynccontextmanager
+async def staked_nodes() -> AsyncIterator[list[TrainerProcess]]:
+    try:
+        yield (started := list[TrainerProcess]())
+    finally:
+        await stop(started)
+        for each in started:  # pytest shows this only if the test failed
+            print(*(event for event in each.events[-6:] if event["event"] != "step"), sep="\n")
+
+
+async def start_staked(world: World, name: str, *arguments: str) -> TrainerProcess:
+    home = world.folder / name
+    command = [
+        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", "hydra_node", *arguments),
+        *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name, "--keystore", str(home / "keystore")),
+        *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
+        *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),
+    ]
+    return await run(command, home)

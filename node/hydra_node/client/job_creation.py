@@ -48,6 +48,7 @@ from hydra_node.protocol.jobs.estimate import (
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
+from hydra_node.roles.sponsor import phones
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
@@ -408,8 +409,8 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         )
     if check.frozen_batch_norms:
         lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
-    if spec.browser_wait:
-        lines["browsers"] = f"admitted; each step may wait {spec.browser_wait:g} s for them, beyond the times above"
+    if spec.browsers:
+        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s)
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
     return lines

@@ -149,7 +149,7 @@ def quote(
     demanded = max(catch_up, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
-    training_seconds = needs.slow_link_seconds + round(spec.steps * spec.browser_wait)
+    training_seconds = needs.slow_link_seconds
     join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)
     working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
     # Trainers stop a window before the deadline, which must be at most half of the duration.

@@ -12,7 +12,6 @@ from hydra_node.system.schema import Document, Printable
 
 MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
-MAX_BROWSER_WAIT = 300.0
 MAX_GLOBAL_BATCH = 1 << 20
 UNKNOWN_DIGEST = "0" * 64
 """The `first_gradient` of a draft, until the sponsor has computed it."""
@@ -118,7 +117,7 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
             so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
             gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
         clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
-        browser_wait: Seconds that a gateway may wait for its browsers in each step; 0 admits no browsers.
+        browsers: Whether the job is planned for browsers. Gateways take no other jobs.
     """
 
     version: Literal[1] = 1
@@ -143,7 +142,7 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
     clip: Annotated[float, Meta(ge=0.0, le=1e6)] = 4.0
-    browser_wait: Annotated[float, Meta(ge=0.0, le=MAX_BROWSER_WAIT)] = 0.0
+    browsers: bool = False
 
     @property
     def inner_steps(self) -> int:

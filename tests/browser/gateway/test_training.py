@@ -4,8 +4,7 @@ import asyncio
 import contextlib
 import json
 import re
-import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,9 +17,10 @@ from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
 from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.web.gateway.server import STATIC
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
+from tests.support.gateway import staked_nodes, start_staked
 from tests.support.slow_devices import slow_link, slow_renderers
-from tests.support.training.trainers import TrainerProcess, at, is_, run, stop
-from tests.support.validator.audited_job import RATE, STAKE, audited_job
+from tests.support.training.trainers import at, is_
+from tests.support.validator.audited_job import RATE, audited_job
 from tests.support.validator.validators import World, running_world
 
 pytestmark = pytest.mark.timeout(900)
@@ -50,27 +50,6 @@ export async function loadEngine(...options) {
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
-
-
-@contextlib.asynccontextmanager
-async def nodes() -> AsyncIterator[list[TrainerProcess]]:
-    try:
-        yield (started := list[TrainerProcess]())
-    finally:
-        await stop(started)
-        for each in started:  # pytest shows this only if the test failed
-            print(*(event for event in each.events[-6:] if event["event"] != "step"), sep="\n")
-
-
-async def start(world: World, name: str, *arguments: str) -> TrainerProcess:
-    home = world.folder / name
-    command = [
-        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", "hydra_node", *arguments),
-        *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name, "--keystore", str(home / "keystore")),
-        *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
-        *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),
-    ]
-    return await run(command, home)
 
 
 async def phone(browser: Browser) -> BrowserContext:
@@ -109,9 +88,9 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
     async with contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", "ben", images=1500, **JOB))
-        started, peer = await enter(nodes()), ("--bootstrap", str(job.host.address))
+        started, peer = await enter(staked_nodes()), ("--bootstrap", str(job.host.address))
         options = ("--web", "127.0.0.1:0")
-        started.append(gateway := await start(world, "gateway", "gateway", *options, *peer))
+        started.append(gateway := await start_staked(world, "gateway", "gateway", *options, *peer))
         port = (await gateway.wait_for(is_("gateway")))["port"]
         playwright = await enter(async_playwright())
         browser = await enter(await playwright.chromium.launch(executable_path=chromium, args=FLAGS))
@@ -127,7 +106,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             await set_hidden(steady, hidden=True)
             await shows(steady, "#compute-status", "Paused while this tab is hidden")
             await set_hidden(steady, hidden=False)
-            started += [await start(world, name, "stake-and-train", *peer) for name in ("ann", "ben")]
+            started += [await start_staked(world, name, "stake-and-train", *peer) for name in ("ann", "ben")]
             await gateway.wait_for(at(40))
             await steady.screenshot(path=SCREENSHOTS / "phone-computing.png")
             await closed.close()

@@ -1,8 +1,7 @@
 """Nodes on a testnet that pays in someone else's token."""
 
 from pathlib import Path
-from types import SimpleNamespace
-from unittest.mock import MagicMock, patch
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -23,8 +22,10 @@ from hydra_node.client.quote import PaymentOptions, parse_reward, quote
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
-from hydra_node.web.gateway import payouts, permits
-from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
+from hydra_node.web.gateway import permits
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
+from hydra_node.web.gateway.pay.payouts import Payouts
 from hydra_validator.committee.policy import Policy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
@@ -113,22 +114,18 @@ def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: C
 
 def test_a_blocked_browser_holds_up_nobody_and_is_paid_once_unblocked(client: ChainClient, tmp_path: Path) -> None:
     browsers = [Wallet.create().address.lower() for _ in range(3)]
-    ledger = WageLedger.open(ledger_path(tmp_path, 1), LedgerState(str(USDC), str(100 * USDC), 0), lambda: 0)
-    for address in browsers:
-        ledger.credit(BrowserId(address, address), "", 1)
-    ledger.save()
+    with Ledger.opened(ledger_path(client, tmp_path)) as ledger:
+        ledger.open_job(1, WageTerms(USDC, liability=0, commission=0))
+        ledger.record(1, 0, Work({Visitor(address, address): 1 for address in browsers}))
+        ledger.close_job(1, 1, 3 * USDC)
 
     def restart_and_pay() -> list[int]:
-        with (
-            patch.object(payouts, "job_state", return_value=SimpleNamespace(ended_at=1)),
-            patch.object(client.escrow, "claimed", return_value=3 * USDC),
-        ):
-            payouts.Payouts(client, MagicMock(), "peer", tmp_path, min_payout=1, report=quiet).update(1)
+        with Ledger.opened(ledger_path(client, tmp_path)) as ledger:
+            Payouts(client, MagicMock(), ledger, quiet).send_payments()
         return [client.token.balance_of(address) for address in browsers]
 
     block(client, browsers[0])
     assert restart_and_pay() == [0, USDC, USDC]
-    assert payouts.read_transfers(tmp_path, 1) == dict.fromkeys(browsers[1:], USDC)
     block(client, browsers[0], False)
     assert restart_and_pay() == restart_and_pay() == [USDC, USDC, USDC]
 

@@ -53,5 +53,5 @@ class Timing:
         transfer = (estimate.checkpoint_bytes(spec) + 3 * vector_format(spec).width) / HOME_LINK_SPEED
         slowdown: int = 2 ** min(fruitless_attempts, MAX_STALL_DOUBLINGS)
         compute = slowdown * estimate.step_seconds(spec, self.samples_per_s, trainers=1)
-        needed = transfer + compute + spec.browser_wait + estimate.LATENCY_SECONDS
+        needed = transfer + compute + estimate.LATENCY_SECONDS
         return max(self.clock.min_stall_seconds, estimate.TIME_MARGIN * needed)

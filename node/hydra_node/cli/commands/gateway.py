@@ -31,8 +31,11 @@ def gateway(
     campaign: Annotated[list[int], typer.Option(help="Pay only for this campaign. Repeatable. Default: all.")] = [],
     stake: Annotated[str, typer.Option(help="Stake this much in total, and train jobs with browsers' help.")] = "",
     job: Annotated[int, typer.Option(help="Train only this job.", min=0, show_default=False)] = 0,
-    commission: Annotated[float, typer.Option(help="Percentage of browsers' pay to keep.", min=0, max=100)] = 50.0,
-    check_rate: Annotated[float, typer.Option(help="Lowest fraction of results to recompute.", min=0, max=1)] = 0.0,
+    commission: Annotated[float, typer.Option(help="Percentage of browsers' pay to keep.", min=0, max=100)] = 10.0,
+    check_rate: Annotated[float, typer.Option(help="Lowest fraction of results to recompute.", min=0, max=1)] = 0.05,
+    newcomer_share: Annotated[
+        float, typer.Option(help="Fraction of your work that strangers may repeat for pay.", min=0, max=1)
+    ] = 0.2,
     min_payout: Annotated[str, typer.Option(help=f"Smallest pay to transfer. Default: {MIN_PAYOUT} tokens.")] = "",
     *,
     options: WorkerNodeOptions,
@@ -45,7 +48,7 @@ def gateway(
     Example: hydra-node gateway --wallet alice --web 0.0.0.0:8480
     """
     if not (stake or job):
-        reject_without(context, "--stake", "commission", "check_rate")
+        reject_without(context, "--stake", "commission", "check_rate", "newcomer_share")
     settings = GatewayOptions(
         web=web,
         public_url=public_url,
@@ -60,6 +63,7 @@ def gateway(
         job=job or None,
         commission=commission,
         check_rate=check_rate,
+        newcomer_share=newcomer_share,
         min_payout=min_payout,
     )
     with run_gateway(open_client(output, options), settings) as serving:

@@ -89,7 +89,7 @@ def create(
     min_trainers: Annotated[int, typer.Option(help="Trainers required to start.", min=1, max=64)] = 2,
     links: Annotated[Literal["home", "lan"] | None, typer.Option(help="Default: home, but lan on devnets.")] = None,
     local_steps: Annotated[int | None, typer.Option(help="Steps per all-reduce. Default: by --links.", min=1)] = None,
-    browsers: Annotated[bool, typer.Option("--browsers", help="Admit browsers. Steps take longer.")] = False,
+    browsers: Annotated[bool, typer.Option("--browsers", help="Plan for phones too: larger steps.")] = False,
     file: Annotated[Path | None, typer.Option(callback=apply_job_file, is_eager=True, help="Options in TOML.")] = None,
     help_all: Annotated[
         bool, typer.Option("--help-all", callback=_print_all_options, is_eager=True, help="List all options.")

@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -134,7 +134,7 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> J
     return Judgment(culprits, step.record.step, records.digest(step.record))
 
 
-def parse_evidence(data: bytes, model: FlatModel) -> tuple[SignedStep, TrainState]:
+def parse_evidence(data: bytes, model: Model) -> tuple[SignedStep, TrainState]:
     """Decode the output of `encode_evidence`. Raises InvalidEvidenceError."""
     header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
     if header_bytes > MAX_STEP_BYTES:

@@ -64,7 +64,9 @@ def affordable_buckets(module: nn.Module) -> int:
     return max(FEW_BUCKETS, min(MANY_BUCKETS, TRACED_TENSORS // len(sizes)))
 
 
-def fixed_shape_bucket(feeds: Sequence[Feed], share: float, rows: int | None = None) -> Bucket:
+def fixed_shape_bucket(
+    feeds: Sequence[Feed], share: float, rows: int | None = None, row_limit: int = MAX_MICRO_BATCH
+) -> Bucket:
     """Return the only bucket of a job without sequences.
 
     Args:
@@ -72,16 +74,23 @@ def fixed_shape_bucket(feeds: Sequence[Feed], share: float, rows: int | None = N
         share: The samples of one trainer in one optimizer step.
         rows: The sponsor's choice. The default is a power of two that a CPU computes efficiently. A partly filled
             micro-batch costs as much as a full one, so the share holds at least two.
+        row_limit: A further limit on the default.
     """
     if rows is None:
         is_large = sum(math.prod(feed.shape) for feed in feeds) >= LARGE_SAMPLE_VALUES
-        limit = min(share / 2, LARGE_SAMPLE_ROWS if is_large else MAX_DEFAULT_ROWS)
+        limit = min(share / 2, row_limit, LARGE_SAMPLE_ROWS if is_large else MAX_DEFAULT_ROWS)
         rows = 1 << (max(1, int(limit)).bit_length() - 1)
     return Bucket.of(NO_SEQUENCES, rows)
 
 
 def choose_buckets(
-    lengths: Counter[int], share: float, *, overhead: int, max_buckets: int, max_rows: int | None = None
+    lengths: Counter[int],
+    share: float,
+    *,
+    overhead: int,
+    max_buckets: int,
+    max_rows: int | None = None,
+    row_limit: int = MAX_MICRO_BATCH,
 ) -> list[Bucket]:
     """Choose the buckets in which simulated local batches cost the least.
 
@@ -93,12 +102,13 @@ def choose_buckets(
         overhead: The result of `overhead_tokens`.
         max_buckets: The result of `affordable_buckets`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
+        row_limit: A further limit on that default.
 
     Returns:
         The buckets in ascending order of length, of which the last holds the longest sample.
     """
     batches = _local_batches(lengths, share)
-    candidates = _candidates(lengths, batches.shape[1], overhead, max_rows)
+    candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows)
     longest = max(lengths)
 
     def with_best_addition(others: Sequence[Bucket]) -> tuple[list[Bucket], float]:

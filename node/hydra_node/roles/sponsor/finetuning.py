@@ -17,7 +17,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor import base_model, tasks
+from hydra_node.roles.sponsor import base_model, phones, tasks
 from hydra_node.roles.sponsor.draft import Draft, count_trainable, store_samples
 from hydra_node.roles.sponsor.options import (
     InvalidRequestError,
@@ -65,7 +65,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     # Load the model with a head for the task, and decide which weights to train.
     model = base_model.load(folder, task, _output_names(task, data.columns), options.seed, note)
     if options.lora is None and not options.head_only and not from_scratch:
-        options = replace(options, lora=base_model.choose_lora_rank(model))
+        rank = base_model.choose_lora_rank(model)
+        options = replace(options, lora=min(rank, phones.LORA_RANK) if options.browsers else rank)
         if options.lora:
             note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
     width = getattr(model.config.get_text_config(), "hidden_size", 768)

@@ -3,15 +3,7 @@
 import math
 from typing import Literal, NamedTuple
 
-from hydra_node.compute.spec import (
-    MAX_BROWSER_WAIT,
-    MAX_GLOBAL_BATCH,
-    InvalidSpecError,
-    SgdSpec,
-    TrainingSpec,
-    make,
-    vector_format,
-)
+from hydra_node.compute.spec import MAX_GLOBAL_BATCH, InvalidSpecError, SgdSpec, TrainingSpec, make, vector_format
 from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS, relay_seconds
 
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
@@ -90,9 +82,5 @@ def with_local_steps(spec: TrainingSpec, count: int, max_lr: float = 0.0) -> Tra
         if compensated >= 2 * spec.optimizer.lr:
             # At such a rate, the weights whose gradients are mostly noise would wander off after every restart.
             fields["optimizer"]["eps"] = float(f"{DAMPING / math.sqrt(spec.parameters):.1e}")
-    changes = {
-        "steps": steps,
-        "global_batch": spec.global_batch * count,
-        "browser_wait": min(spec.browser_wait * count, MAX_BROWSER_WAIT),
-    }
+    changes = {"steps": steps, "global_batch": spec.global_batch * count}
     return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

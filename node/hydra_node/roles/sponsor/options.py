@@ -11,6 +11,7 @@ from hydra_node.datasets.columns import Column, LabelKind, with_role
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor import phones
 from hydra_node.roles.sponsor.recipe import Task
 
 TRAFFIC_TARGET = 8e9
@@ -22,9 +23,7 @@ MIN_STEPS = 50
 MIN_STEPS_OF_LARGER_BATCH = 2 * MIN_STEPS
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
-BROWSER_BATCH = 256  # a smaller one leaves phones no samples that are worth a round trip
-BROWSER_WAIT = 10.0
-OVERRIDABLE = ("optimizer", "local", "codec", "shares", "max_grad_norm", "clip", "min_link_speed", "browser_wait")
+OVERRIDABLE = ("optimizer", "local", "codec", "shares", "max_grad_norm", "clip", "min_link_speed")
 """The spec fields that have no option of their own, which a sponsor may set directly."""
 ANOTHER_MODEL = "choose another --model; docs/reference/models.md lists the architectures that work"
 """The only remedy for a sponsor who did not write the model."""
@@ -56,7 +55,7 @@ class TrainingOptions:
         validation_split: The fraction of the data to hold out. Default: a tenth, up to a limit.
         min_trainers: Trainers that are required to start.
         seed: That of the sample order, dropout and the validation split.
-        browsers: Whether to admit browsers, for which steps take longer.
+        browsers: Whether to plan for the phones behind a gateway, which need larger steps and less memory.
     """
 
     task: Task | None = None
@@ -101,8 +100,6 @@ class TrainingOptions:
         optimizer = overrides.get("optimizer")
         if self.lr and isinstance(optimizer, Mapping) and optimizer.get("lr", self.lr) != self.lr:
             raise InvalidRequestError("both lr and the spec's optimizer.lr are given", remedy="remove one of them")
-        if self.browsers and overrides.get("browser_wait") == 0:
-            raise InvalidRequestError("the spec's browser_wait of 0 undoes --browsers", remedy="remove one of them")
 
     def for_reading(self, given: ReadOptions) -> ReadOptions:
         """Return how to read the job's data: a task that the sponsor names settles what kind of label it has."""
@@ -218,6 +215,8 @@ def schedule(
     total = train * epochs
     if not options.batch and not options.steps:
         batch = max(batch, _batch_for_trainers(options.min_trainers, defaults, total))
+        if options.browsers:
+            batch = max(batch, min(options.min_trainers * phones.AMPLE_SHARE, int(total / MIN_STEPS)))
         affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
         while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
             batch *= 2
@@ -236,7 +235,7 @@ def schedule(
         "audit_rate": AUDIT_RATE,
         "min_trainers": options.min_trainers,
         "seed": options.seed,
-        "browser_wait": BROWSER_WAIT if options.browsers else 0.0,
+        "browsers": options.browsers,
     }
 
 
@@ -285,4 +284,4 @@ def _batch_for_trainers(trainers: int, defaults: Defaults, samples: float) -> in
 
 
 def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:
-    return BROWSER_BATCH if options.browsers else defaults.batch
+    return phones.MIN_BATCH if options.browsers else defaults.batch

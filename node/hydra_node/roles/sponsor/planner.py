@@ -12,7 +12,7 @@ import msgspec
 
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.manifest import Bucket, sample_bytes
+from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, Bucket, sample_bytes
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.exact.weights import Encoding
@@ -24,7 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.inputs import input_bytes, open_program, open_samples
 from hydra_node.protocol.jobs.job import pin_inputs
-from hydra_node.roles.sponsor import buckets, networks, packaging
+from hydra_node.roles.sponsor import buckets, networks, packaging, phones
 from hydra_node.roles.sponsor.draft import Draft
 from hydra_node.roles.sponsor.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.roles.sponsor.links import Links
@@ -34,7 +34,6 @@ from hydra_node.roles.sponsor.recipe import RECIPE_FILE, SmallModel, Transformer
 from hydra_node.system import filesystem
 
 BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
-BROWSER_OVERHEAD_TOKENS = 64  # a browser downloads the weights and uploads a gradient for every micro-batch
 
 
 class JobPlan(NamedTuple):
@@ -160,15 +159,20 @@ def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
 
 
 def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:
+    row_limit = phones.max_rows(share) if options.browsers else MAX_MICRO_BATCH
     if not drafted.lengths:
-        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch)]
+        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch, row_limit)]
     overhead = buckets.overhead_tokens(drafted.module, options.memory * 1e9)
     if options.browsers:
-        overhead = max(overhead, BROWSER_OVERHEAD_TOKENS)
-        share /= 4  # a gateway needs several micro-batches to hand some out
+        overhead = max(overhead, phones.OVERHEAD_TOKENS)
     affordable = buckets.affordable_buckets(drafted.module)
     chosen = buckets.choose_buckets(
-        drafted.lengths, share, overhead=overhead, max_buckets=affordable, max_rows=options.micro_batch
+        drafted.lengths,
+        share,
+        overhead=overhead,
+        max_buckets=affordable,
+        max_rows=options.micro_batch,
+        row_limit=row_limit,
     )
     comparable_tokens = affordable_tokens(drafted)
     if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
@@ -255,6 +259,6 @@ def finalize(
 def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:
     """Return whether a smaller local batch would hardly shorten a trainer's step."""
     spec = model.program.spec
-    if spec.browser_wait:
+    if spec.browsers:
         return spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS
     return spec.local is not None and profiler.is_overhead_bound(model, train)

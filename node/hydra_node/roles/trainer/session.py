@@ -54,7 +54,7 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
     upload = vector_format(spec).width / (spec.min_link_speed / 2)  # validators may take half of the uplink
-    return Options().straggler_factor * compute + upload + spec.browser_wait
+    return Options().straggler_factor * compute + upload
 
 
 class GaveUp(Enum):

@@ -1,14 +1,13 @@
-"""The gateway's routes for browsers that compute: the job on offer, its files, assignments, and receipts."""
+"""The gateway's routes for browsers that compute: the job on offer, its files, and the socket for assignments."""
 
 import asyncio
 import contextlib
 import secrets
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
-from functools import lru_cache, partial
-from pathlib import Path
-from typing import Any, NoReturn
+from functools import partial
+from typing import NoReturn
 
 import msgspec
 from aiohttp import WSCloseCode, WSMsgType, web
@@ -23,44 +22,40 @@ from hydra_node.protocol.jobs.job import StoredJob
 from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.web.gateway import protocol, sandboxed
 from hydra_node.web.gateway.download import MAX_MEMORY_BYTES, Download
-from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path, saved_jobs
-from hydra_node.web.gateway.payouts import read_transfers
-from hydra_node.web.gateway.pool import Browser, BrowserAssignment, BrowserPool
+from hydra_node.web.gateway.pay.accounts import AccountApi
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger, Visitor
+from hydra_node.web.gateway.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.web.server import client_subnet
 
 MAX_BROWSERS = 256
 MAX_PER_SUBNET = 64
 BUFFER_BYTES = 2 << 30  # for all browsers' assignments and results
 HELLO_SECONDS = 20.0
-PING_SECONDS = 25.0  # proxies close idle sockets
+HEARTBEAT_SECONDS = 20.0  # proxies close idle sockets, and a page cannot see pings
 MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
-ANSWER_SECONDS = 300.0  # in addition to the transfers
-RECEIPT_JOBS = 20  # the latest ones, for which receipts are issued
+TRIAL_SECONDS = 300.0  # in addition to the transfers
+# A measured device is disconnected after this many times its expected time, plus the time for a lost signal to return.
+DEADLINE_FACTOR = 4
+DEADLINE_SECONDS = 30.0
 WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little memory
 REJECTED = 4000  # a close code after which the page does not reconnect
 
 
-@dataclass(frozen=True, slots=True)
-class ComputeOptions:
-    """A gateway's terms.
-
-    Attributes:
-        commission: Its share of the pay for its browsers' samples, in basis points.
-        check_rate: The lowest fraction of the results that it recomputes, however much pay a browser has at stake.
-    """
-
-    commission: int = 5000
-    check_rate: float = 0.0
-
-
 @dataclass(eq=False)
 class _Connection:
-    """The state of a WebSocket. `outbox` holds at most one assignment, and `reason` why the socket must close."""
+    """The state of a WebSocket.
+
+    Attributes:
+        outbox: The assignments to send. The pool gives a browser only a few at a time.
+        unanswered: The numbers of those that were sent, each with the timer of its deadline.
+        reason: Why the socket must close.
+    """
 
     subnet: str
     browser: Browser | None = None
-    outbox: asyncio.Queue[BrowserAssignment] = field(default_factory=asyncio.Queue)
-    answered: asyncio.Event = field(default_factory=asyncio.Event)
+    outbox: asyncio.Queue[protocol.Assignment] = field(default_factory=asyncio.Queue)
+    unanswered: deque[tuple[int, asyncio.TimerHandle]] = field(default_factory=deque)
     reason: asyncio.Future[tuple[int, str]] = field(default_factory=asyncio.Future)
 
     def close(self, code: int, reason: str) -> None:
@@ -80,34 +75,31 @@ class ComputeService:
     """Shares a trainer's work with browsers. It is the `remote` of its `TrainerOptions`.
 
     Args:
-        client: Chain client with the trainer's wallet, which signs the receipts.
-        folder: Holds the ledgers.
-        options: Commission and check rate.
-        certified_samples: Returns how many of the gateway's samples a job has certified. Must not block.
+        client: Chain client with the trainer's wallet.
+        ledger: The gateway's books.
+        options: Its terms.
+        keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
     """
 
     def __init__(
-        self, client: ChainClient, folder: Path, options: ComputeOptions, certified_samples: Callable[[int], int]
+        self, client: ChainClient, ledger: Ledger, options: ComputeOptions, keep_inputs: Callable[[int], object]
     ) -> None:
         self._client = client
-        self._folder = folder
+        self._ledger = ledger
         self._options = options
-        self._certified_samples = certified_samples
+        self._keep_inputs = keep_inputs
         self._offer: _Offer | None = None
-        self._sign = lru_cache(maxsize=4 * MAX_BROWSERS)(client.sign_message)
-        self._read = lru_cache(maxsize=2 * RECEIPT_JOBS)(lambda path, _version: LedgerState.read(path))
 
     def routes(self) -> list[web.AbstractRouteDef]:
-        address = "0x[0-9a-f]{40}"
         return [
             web.get("/compute/offer", self._describe),
             web.get("/compute/files/{name}", self._file, allow_head=False),
             web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
-            web.get(f"/compute/receipts/{{signer:{address}}}", self._receipts),
+            *AccountApi(self._client, self._ledger, self._why_idle).routes(),
         ]
 
     def admit(self, spec: TrainingSpec) -> None:
-        if not spec.browser_wait:
+        if not spec.browsers:
             raise HydraError("the job does not admit browsers", remedy="train it with stake-and-train")
 
     async def prepare(self, sandbox: JobSandbox) -> None:
@@ -123,11 +115,9 @@ class ComputeService:
     @contextlib.asynccontextmanager
     async def offering(self, job: StoredJob, download: Download) -> AsyncIterator[RemoteGradient]:
         """Like `serving`, once the job's files are prepared."""
-        path = ledger_path(self._folder, job.job_id)
-        terms = LedgerState(str(job.terms.rate_per_sample), str(job.terms.stake), self._options.commission)
-        certified_samples = partial(self._certified_samples, job.job_id)
-        ledger = await asyncio.to_thread(WageLedger.open, path, terms, certified_samples, self._options.check_rate)
-        offer = self._offer = _Offer(job, download, BrowserPool(job.spec, ledger))
+        terms = await asyncio.to_thread(self._ledger.open_job, job.job_id, WageTerms.of(job, self._options.commission))
+        await asyncio.to_thread(self._keep_inputs, job.job_id)
+        offer = self._offer = _Offer(job, download, BrowserPool(self._ledger, job.job_id, terms, self._options))
         try:
             yield offer.pool.gradient
         finally:
@@ -140,16 +130,16 @@ class ComputeService:
         if offer is None:
             return web.json_response(None)
         job = offer.job
-        state = offer.pool.ledger.state
+        terms = offer.pool.terms
         return web.json_response(
             {
                 "job": job.job_id,
                 "gateway": self._client.address.lower(),
                 "title": job_title(job.spec),
                 "model": describe_model(job.spec),
-                "wei_per_thousand": str(state.wage(1000)),  # one sample may earn less than a wei
+                "wei_per_thousand": str(terms.wage(1000)),  # one sample may earn less than a wei
                 "currency": msgspec.to_builtins(self._client.currency),
-                "commission": state.commission,
+                "commission": terms.commission,
                 "summary": msgspec.to_builtins(offer.download.summary),
             }
         )
@@ -167,34 +157,10 @@ class ComputeService:
                 await response.write(part[start : start + WRITE_BYTES])
         return response
 
-    async def _receipts(self, request: web.Request) -> web.StreamResponse:
-        return web.json_response(await asyncio.to_thread(self._receipts_of, request.match_info["signer"]))
-
-    def _receipts_of(self, signer: str) -> list[dict[str, Any]]:
-        """Sign what the saved ledgers owe for a key's work, which is what the gateway pays when a job ends."""
-        receipts = []
-        for job_id in saved_jobs(self._folder)[-RECEIPT_JOBS:]:
-            path = ledger_path(self._folder, job_id)
-            status = path.stat()
-            state = self._read(path, (status.st_ino, status.st_mtime_ns))
-            receipts += [self._receipt(job_id, state, each) for each in state.accounts if each.signer == signer]
-        return receipts
-
-    def _receipt(self, job_id: int, state: LedgerState, browser: BrowserId) -> dict[str, Any]:
-        client = self._client
-        account = state.accounts[browser]
-        samples = 0 if account.banned else account.samples
-        escrow = f"{client.deployment.chain_id}:{client.escrow.address}"
-        text = protocol.receipt(escrow, job_id, browser, samples, state.wage(samples))
-        transfers = read_transfers(self._folder, job_id) or {}
-        return {
-            "text": text,
-            "signature": f"0x{self._sign(text.encode()).hex()}",
-            "gateway": client.address,
-            "paid": str(transfers.get(browser.payout, 0)),
-            "currency": msgspec.to_builtins(client.currency),
-            "banned": account.banned,
-        }
+    def _why_idle(self, signer: str) -> str:
+        offer = self._offer
+        browser = offer.pool.browsers.get(signer) if offer else None
+        return browser.idleness if browser else ""
 
     async def _socket(self, request: web.Request) -> web.StreamResponse:
         offer = self._offer
@@ -217,6 +183,8 @@ class ComputeService:
             finally:
                 if connection.browser:
                     offer.pool.disconnect(connection.browser)
+                for _, deadline in connection.unanswered:
+                    deadline.cancel()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(socket.close(code=code, message=reason.encode("ascii", "replace")[:120]), 2.0)
         finally:
@@ -236,69 +204,67 @@ class ComputeService:
             hello = await socket.receive()
             if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
-        identity = protocol.read_hello(hello.data, gateway, job_id, nonce)
-        if not pool.ledger.admits(identity, connection.subnet):
-            banned = identity in pool.ledger.state.accounts
-            return REJECTED, "This key returned a wrong result." if banned else "This job takes no more keys from here."
-        browser = connection.browser = _browser(identity, connection)
+        visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)._replace(subnet=connection.subnet)
+        if not await asyncio.to_thread(self._ledger.arrive, visitor):
+            return REJECTED, "This key returned a wrong result."
+        browser = connection.browser = _browser(visitor, connection)
         pool.connect(browser)
-        session = protocol.session(gateway, job_id, nonce, identity.payout)
+        session = protocol.session(gateway, job_id, nonce, visitor.payout)
         size = offer.job.spec.parameters
 
         async def read() -> tuple[int, str]:
             while (message := await socket.receive()).type is WSMsgType.BINARY:
-                assignment = browser.assignment
-                if assignment is None or browser.result is not None:
+                if not connection.unanswered:
                     raise protocol.InvalidMessageError("the result answers no assignment")
-                expected = session, identity.signer, assignment.number, size
+                number, deadline = connection.unanswered.popleft()
+                deadline.cancel()
+                expected = session, visitor.signer, number, size
                 pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
-                connection.answered.set()
             return WSCloseCode.OK, ""
 
         return await race(read(), _write(connection, socket), asyncio.wait_for(connection.reason, None))
 
 
 async def _write(connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
-    """Send assignments, and pings in between. Raises TimeoutError if one is not answered."""
-    known_parameters = None
+    """Send assignments, and heartbeats in between. One that is not answered by its deadline ends the connection."""
+    give_up = partial(connection.close, WSCloseCode.TRY_AGAIN_LATER, "The connection is too slow.")
     while True:
         try:
-            async with asyncio.timeout(PING_SECONDS):
-                number, batch, parameters, _ = await connection.outbox.get()
+            async with asyncio.timeout(HEARTBEAT_SECONDS):
+                assignment = await connection.outbox.get()
         except TimeoutError:
-            await socket.ping()
+            await socket.send_str("")
             continue
-        new_parameters = None if parameters is known_parameters else parameters
-        known_parameters = parameters
-        message = await asyncio.to_thread(protocol.assignment_message, number, batch, new_parameters)
-        connection.answered.clear()
-        async with asyncio.timeout(ANSWER_SECONDS + (len(message) + parameters.nbytes) / MIN_LINK_SPEED):
-            await socket.send_bytes(message)
-            await connection.answered.wait()
+        message = await asyncio.to_thread(protocol.assignment_message, assignment)
+        if assignment.seconds is None:
+            allowed = TRIAL_SECONDS + 2 * len(message) / MIN_LINK_SPEED
+        else:
+            allowed = DEADLINE_SECONDS + DEADLINE_FACTOR * assignment.seconds
+        connection.unanswered.append((assignment.number, asyncio.get_running_loop().call_later(allowed, give_up)))
+        await socket.send_bytes(message)
 
 
-def _browser(identity: BrowserId, connection: _Connection) -> Browser:
+def _browser(visitor: Visitor, connection: _Connection) -> Browser:
     """Return the handle through which the training thread uses a connection."""
     call = asyncio.get_running_loop().call_soon_threadsafe
     return Browser(
-        identity,
-        connection.subnet,
+        visitor,
         send=lambda assignment: call(connection.outbox.put_nowait, assignment),
         reject=lambda reason: call(connection.close, REJECTED, reason),
     )
 
 
 def _admit(offer: _Offer, subnet: str, limit: int) -> _Connection:
-    """Add a connection. At the limit, the subnet with the most untrusted ones loses its oldest."""
+    """Add a connection. At the limit, the subnet with the most idle ones loses its oldest."""
     if sum(each.subnet == subnet for each in offer.connections) >= MAX_PER_SUBNET:
         raise web.HTTPTooManyRequests(text="Too many devices of this network are computing.")
     staying = [each for each in offer.connections if not each.reason.done()]
     if len(staying) >= limit:
-        untrusted = [each for each in staying if not (each.browser and offer.pool.ledger.is_trusted(each.browser.id))]
-        crowded = subnet_to_evict(Counter(each.subnet for each in untrusted), subnet)
+        idle = [each for each in staying if not (each.browser and each.browser.is_useful)]
+        crowded = subnet_to_evict(Counter(each.subnet for each in idle), subnet)
         if not crowded:
             raise web.HTTPServiceUnavailable(text="The gateway is full.")
-        evicted = next(each for each in untrusted if each.subnet == crowded)
+        evicted = next(each for each in idle if each.subnet == crowded)
         evicted.close(WSCloseCode.TRY_AGAIN_LATER, "The gateway is full.")
     connection = _Connection(subnet)
     offer.connections.append(connection)

@@ -16,14 +16,18 @@ from hydra_node.client.operation import Operation
 from hydra_node.client.registry import Registration
 from hydra_node.client.training import limit_source, train_within
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import GatewayStarted, Listener
+from hydra_node.events import GatewayStarted, Listener, Notice, Topic
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
+from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.web.gateway.budget import Cost
-from hydra_node.web.gateway.compute import ComputeOptions, ComputeService
+from hydra_node.web.gateway.compute import ComputeService
 from hydra_node.web.gateway.data import DataApi
-from hydra_node.web.gateway.payouts import Payouts, ledger_folder
+from hydra_node.web.gateway.pay import invitations
+from hydra_node.web.gateway.pay.ledger import Ledger, ledger_path
+from hydra_node.web.gateway.pay.payouts import Payouts
+from hydra_node.web.gateway.pool import ComputeOptions
 from hydra_node.web.gateway.relayer import Relayer
 from hydra_node.web.gateway.server import Gateway, link, load_certificate
 
@@ -47,6 +51,7 @@ class GatewayOptions:
         job: Train only this job.
         commission: The percentage of the browsers' pay to keep.
         check_rate: The lowest fraction of their results to recompute.
+        newcomer_share: The fraction of its own work that the gateway may pay browsers without a full bond to repeat.
         min_payout: The smallest pay to transfer. Default: 0.001 tokens.
     """
 
@@ -61,8 +66,9 @@ class GatewayOptions:
     campaigns: Sequence[int] = ()
     stake: Amount = ""
     job: int | None = None
-    commission: float = 50.0
-    check_rate: float = 0.0
+    commission: float = 10.0
+    check_rate: float = 0.05
+    newcomer_share: float = 0.2
     min_payout: Amount = ""
 
     def __post_init__(self) -> None:
@@ -70,8 +76,8 @@ class GatewayOptions:
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
-        if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1):
-            raise InvalidOptionError("invalid terms", expected="a commission up to 100, and a check rate up to 1")
+        if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1 and 0 <= self.newcomer_share <= 1):
+            raise InvalidOptionError("invalid terms", expected="a commission up to 100, and fractions up to 1")
 
 
 def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
@@ -90,30 +96,46 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
     least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
-    terms = ComputeOptions(round(100 * options.commission), options.check_rate)
-    ledgers = ledger_folder(chain, node.folder)
+    terms = ComputeOptions(round(100 * options.commission), options.check_rate, options.newcomer_share)
+    ledger_file = ledger_path(chain, node.folder)
 
-    async def work(host: Host, compute: ComputeService, me: Registration, report: Listener) -> None:
+    async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
         trainer = TrainerOptions(node.folder / "training", options.job, stake, follow=not options.job, remote=compute)
-        if stake or options.job:
-            await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
+        while stake or options.job:
+            try:
+                await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
+            except BannedError as error:
+                # Visitors still need their pay and their reveals, so only the training stops.
+                text = f"{error.what}. Unless a browser was the cause, check this machine and restart the gateway"
+                report(Notice(text, Topic.BANNED))
+                await payouts.until_liar_is_traced()
+            if options.job:
+                break
         await asyncio.Event().wait()
 
-    async def serve(report: Listener) -> None:
+    async def run(report: Listener) -> None:
+        with Ledger.opened(ledger_file, least) as ledger:
+            await serve(ledger, report)
+
+    async def serve(ledger: Ledger, report: Listener) -> None:
         async with (
             node.exclusive(chain, keys=True) as (host, me),
             Relayer(host, chain, budget, options.campaigns).running() as relayer,
         ):
-            payouts = Payouts(chain, host.ipfs, str(host.peer_id), ledgers, min_payout=least, report=report)
-            compute = ComputeService(chain, ledgers, terms, payouts.certified_samples)
+            payouts = Payouts(chain, host, ledger, report)
+            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs)
             routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
             server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
             async with server.running(address, port, tls) as chosen:
                 url = options.public_url or link(address, chosen, secure=tls is not None)
+                with ledger.transaction() as db:
+                    invitations.remember_page(db, url)
                 text = f"press Ctrl-C to stop; the gateway is at {url}"
                 if "://127." in url or "://[::1]" in url:
                     text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
+                if stake or options.job:
+                    text += "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
                 report(GatewayStarted(text, url, chosen, str(host.address)))
-                await race(work(host, compute, me, report), payouts.run())
+                await race(work(host, compute, payouts, me, report), payouts.run())
 
-    return session.start(serve, daemon=chain)
+    return session.start(run, daemon=chain)

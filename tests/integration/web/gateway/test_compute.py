@@ -8,10 +8,11 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from harness.scripted_browsers import GATEWAY, RATE, ScriptedBrowser, Served, served
+from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, ScriptedBrowser, Served, SlowModel, served
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
+from hydra_node.p2p.tasks import in_background
 from hydra_node.web.gateway import compute
 from hydra_node.web.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
@@ -20,7 +21,7 @@ DATA = samples(18)
 
 
 def job_program() -> Program:
-    return program(browser_wait=60, steps=10**6)
+    return program(browsers=True, steps=10**6)
 
 
 @dataclass
@@ -35,39 +36,54 @@ class Scene:
                 found = await asyncio.to_thread(self.gateway.gradient, 0, self.model, DATA)
                 assert result_digest(found) == result_digest(self.model.gradient(DATA))
 
-    async def receipts(self, browser: ScriptedBrowser) -> list[dict[str, str]]:
-        async with self.http.get(f"{self.gateway.url}/compute/receipts/{browser.address}") as response:
-            return list(await response.json())
-
 
 @pytest.fixture
 async def scene(tmp_path: Path) -> AsyncIterator[Scene]:
     async with served(job_program(), tmp_path) as gateway, aiohttp.ClientSession() as http:
-        yield Scene(gateway, http, FlatModel.of(job_program()))
+        yield Scene(gateway, http, SlowModel.of(job_program()))
 
 
 def browser(number: int = 1) -> ScriptedBrowser:
     return ScriptedBrowser(number, FlatModel.of(job_program()))
 
 
-async def test_a_browser_gets_a_signed_receipt_for_its_samples_less_the_commission(scene: Scene) -> None:
-    phone, counts = browser(), []
+async def test_a_browser_gets_a_signed_receipt_and_only_it_can_withdraw_its_bond(scene: Scene) -> None:
+    phone, ledger, at = browser(), scene.gateway.ledger, (scene.http, scene.gateway.url)
+    async with in_background(phone.work(await phone.connect(*at))):
+        await scene.train_until(lambda: ledger.books()[JOB_ID].delegated)
+    ledger.close_job(JOB_ID, 1, 1000 * RATE)
+
+    account = await phone.account(*at)
+    wage, receipt = account["samples"] * RATE * 9 // 10, account["receipt"]
+    assert int(account["bond_wei"]) == wage > 0
+    assert receipt["text"].endswith(f"{phone.address}:{wage}")
+    assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
+
+    thief = browser(2)
+    assert (await thief.account(*at))["receipt"] is None
+    thief.address = phone.address
+    with pytest.raises(aiohttp.ClientResponseError, match="403"):
+        await thief.withdraw(*at)
+    assert int((await phone.withdraw(*at))["sending_wei"]) == wage
+    with pytest.raises(aiohttp.ClientResponseError, match="403"):
+        await phone.withdraw(*at)  # a replay
+
+
+async def test_a_browser_that_misses_its_deadline_is_disconnected(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compute, "DEADLINE_SECONDS", 0.0)
+    phone = browser()
     socket = await phone.connect(scene.http, scene.gateway.url)
 
-    async def work() -> None:
-        while len(counts) < 20:
-            assignment = await socket.receive_bytes()
-            await socket.send_bytes(phone.answer(assignment))
-            counts.append(int.from_bytes(assignment[4:8], "little"))
-        await socket.receive_bytes()
-        await socket.close()  # with unfinished samples, for which the gateway must not wait
+    async def answer_only_trials() -> str:
+        while (message := await socket.receive()).type is not aiohttp.WSMsgType.CLOSE:
+            if message.data[4:8] == bytes(4):
+                await socket.send_bytes(phone.answer(message.data))
+        return str(message.extra)
 
-    await scene.train_until((working := asyncio.create_task(work())).done)
-    await working
-    (receipt,) = await scene.receipts(phone)
-    assert receipt["text"].endswith(f"{phone.address}:{sum(counts)}:{sum(counts) * RATE // 2}")
-    assert recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:])) == GATEWAY.address
-    assert await scene.receipts(browser(2)) == []
+    await scene.train_until((answering := asyncio.create_task(answer_only_trials())).done)
+    assert await answering == "The connection is too slow."
 
 
 @pytest.mark.parametrize(
@@ -75,10 +91,11 @@ async def test_a_browser_gets_a_signed_receipt_for_its_samples_less_the_commissi
     [
         lambda result: result[:-1] + bytes([result[-1] ^ 1]),
         lambda result: b"\xff" + result[1:],
+        lambda result: result[:4] + b"\xff" * 4 + result[8:],
         lambda result: result[:-4],
         lambda result: result + bytes(1 << 16),
     ],
-    ids=["unsigned", "another assignment", "short", "long"],
+    ids=["unsigned", "another assignment", "timed as NaN", "short", "long"],
 )
 async def test_an_invalid_result_ends_the_connection_unpaid(scene: Scene, spoil: Callable[[bytes], bytes]) -> None:
     phone = browser()
@@ -87,7 +104,7 @@ async def test_an_invalid_result_ends_the_connection_unpaid(scene: Scene, spoil:
     await socket.send_bytes(spoil(phone.answer(await assignment)))
     await socket.receive(10)
     await asyncio.to_thread(scene.gateway.gradient, 0, scene.model, DATA)
-    assert socket.closed and await scene.receipts(phone) == []
+    assert socket.closed and (await phone.account(scene.http, scene.gateway.url))["samples"] == 0
 
 
 @pytest.mark.parametrize("greeting", ["", "[" * 500, '{"payout": "0x1", "signature": ""}', None])

@@ -6,7 +6,6 @@ import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import MagicMock, patch
 
 import pytest
@@ -14,8 +13,9 @@ import pytest
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.web.gateway import payouts
-from hydra_node.web.gateway.ledger import BrowserId, LedgerState, WageLedger, ledger_path
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
+from hydra_node.web.gateway.pay.payouts import Payouts
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = pytest.mark.slow
@@ -30,13 +30,8 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 def pay(client: ChainClient, folder: Path) -> None:
-    """Pay the browsers of a job that has ended and has paid the gateway in full."""
-    paying = payouts.Payouts(client, MagicMock(), "peer", folder / "ledgers", min_payout=HYDRA, report=quiet)
-    with (
-        patch.object(payouts, "job_state", return_value=SimpleNamespace(ended_at=1)),
-        patch.object(client.escrow, "claimed", return_value=1000 * HYDRA),
-    ):
-        paying.update(JOB)
+    with Ledger.opened(ledger_path(client, folder)) as ledger:
+        Payouts(client, MagicMock(), ledger, quiet).send_payments()
 
 
 def pay_until_killed(url: str, folder: Path, *, after_broadcast: bool) -> None:
@@ -58,12 +53,13 @@ def pay_until_killed(url: str, folder: Path, *, after_broadcast: bool) -> None:
 
 def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: World) -> None:
     world.fund("gateway")
-    client, folder = world.client("gateway"), world.folder / "ledgers"
-    ledger = WageLedger.open(ledger_path(folder, JOB), LedgerState(str(HYDRA), str(100 * HYDRA), 5000), lambda: 0)
-    for address, samples in (SAMPLES | {LIAR: 50, DUST: 1}).items():
-        ledger.credit(BrowserId(address, address), "", samples)
-    ledger.ban(BrowserId(LIAR, LIAR))
-    ledger.save()
+    client = world.client("gateway")
+    accepted = {Visitor(address, address): samples for address, samples in (SAMPLES | {LIAR: 50, DUST: 1}).items()}
+    with Ledger.opened(ledger_path(client, world.folder), min_payout=HYDRA) as ledger:
+        ledger.open_job(JOB, WageTerms(HYDRA, liability=0, commission=5000))
+        ledger.record(JOB, 0, Work(accepted))
+        ledger.forfeit(JOB, [LIAR])
+        ledger.close_job(JOB, 1, 1000 * HYDRA)
     before = client.token.balance_of(client.address)
 
     for after_broadcast in (True, False):
@@ -75,7 +71,6 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
         process.start()
         process.join()
         assert process.exitcode == -signal.SIGKILL
-        assert payouts.read_transfers(folder, JOB) is None
     assert client.token.balance_of(client.address) < before, "some were paid before the kills"
     pay(client, world.folder)
     pay(client, world.folder)
@@ -83,10 +78,11 @@ def test_each_browser_is_paid_once_although_the_gateway_is_killed_twice(world: W
     due = {address: samples * HYDRA // 2 for address, samples in SAMPLES.items()}
     assert {address: client.token.balance_of(address) for address in due} == due
     assert client.token.balance_of(client.address) == before - sum(due.values())
-    assert payouts.read_transfers(folder, JOB) == due
+    with Ledger.opened(ledger_path(client, world.folder)) as ledger:
+        assert {address: ledger.statement(address).account.paid for address in due} == due
 
 
 def test_a_job_on_another_deployment_does_not_pay_the_browsers_of_its_namesake(world: World) -> None:
     client = ChainClient(world.rpc, world.deployment)
     other = ChainClient(world.rpc, MagicMock(fingerprint="another"))
-    assert payouts.ledger_folder(client, world.folder) != payouts.ledger_folder(other, world.folder)
+    assert ledger_path(client, world.folder) != ledger_path(other, world.folder)

@@ -92,7 +92,5 @@ def test_the_keys_of_a_job_file_that_flags_replace_are_known() -> None:
 def test_training_options_that_undo_each_other_are_refused() -> None:
     with pytest.raises(HydraError, match="both lr"):
         TrainingOptions(lr=0.1).reject_overridden({"optimizer": {"lr": 0.2}})
-    with pytest.raises(HydraError, match="undoes --browsers"):
-        TrainingOptions(browsers=True).reject_overridden({"browser_wait": 0})
     with pytest.raises(HydraError, match="uses no label"):
         TrainingOptions(task=Task.CAUSAL_LM).for_reading(ReadOptions(label="stars"))

@@ -1,216 +1,230 @@
-"""A gateway's gradients stay correct, and only correct work is paid, whatever its browsers do."""
+"""Browsers shorten a gateway's steps and never lengthen them, and only correct work is used and paid."""
 
-import random
-from collections.abc import Callable
+import sqlite3
+from collections.abc import Iterator
 from concurrent.futures import CancelledError
+from dataclasses import dataclass, field
 from functools import partial
-from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 import pytest
 
+from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
 from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
-from hydra_node.compute.exact.execution import cancellation_check
-from hydra_node.compute.spec import MAX_BROWSER_WAIT
-from hydra_node.roles.sponsor.links import with_local_steps
-from hydra_node.web.gateway.ledger import PROBATION, BrowserAccount, BrowserId, LedgerState, WageLedger
-from hydra_node.web.gateway.pool import Browser, BrowserAssignment, BrowserPool
+from hydra_node.web.gateway import pool
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger
+from hydra_node.web.gateway.pay.tracing import find_liars
+from hydra_node.web.gateway.pool import ComputeOptions, Idleness
 from hydra_node.web.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
 
-DATA, BATCH = samples(), 15  # three micro-batches and a partly filled one
-RATE, STAKE = 10, 400
+DATA = samples(95)
+ALONE = 24.0  # seconds, for as many micro-batches, of which the last is partly filled
+JOB, TERMS = 1, WageTerms(rate=10, liability=2000, commission=1000)
+PHONE = Device()
 
 
-def identity(number: int) -> BrowserId:
-    return BrowserId(f"0x{number:040x}", f"0x{number:040x}")
+@dataclass
+class Scene:
+    ledger: Ledger
+    gateway: VirtualGateway
+    model: FlatModel
+    seconds: list[float] = field(default_factory=list)
 
+    @classmethod
+    def of(cls, ledger: Ledger, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
+        model = FlatModel.of(program(**spec or {}))
+        ledger.open_job(JOB, TERMS)
+        return cls(ledger, VirtualGateway(model, ledger, JOB, TERMS, options=ComputeOptions(**options)), model)
 
-class Phone:
-    """Answers at once, with what `behavior` makes of the correct gradient; None is no answer."""
-
-    def __init__(self, swarm: "Gateway", number: int) -> None:
-        self.swarm, self.rejected, self.sizes = swarm, "", list[int]()
-        self.behavior: Callable[[Gradient], Gradient | None] = lambda result: result
-        self.browser = Browser(identity(number), "", self._receive, self._reject)
-        swarm.pool.connect(self.browser)
-
-    @property
-    def account(self) -> BrowserAccount:
-        return self.swarm.pool.ledger.state.accounts.get(self.browser.id, BrowserAccount())
-
-    @property
-    def samples(self) -> int:
-        return 0 if self.account.banned else self.account.samples
-
-    def _receive(self, assignment: BrowserAssignment) -> None:
-        self.sizes.append(assignment.batch.samples)
-        self.swarm.remote_model.load(assignment.parameters)
-        computed = self.swarm.remote_model.micro_gradient(assignment.batch)
-        result = self.behavior(computed)
-        if result is not None:
-            self.swarm.pool.deliver(self.browser, result)
-
-    def _reject(self, reason: str) -> None:
-        self.rejected = reason
-        self.close()
-
-    def close(self, *_: object) -> None:
-        self.swarm.pool.disconnect(self.browser)
-
-
-class Gateway:
-    def __init__(self, folder: Path, phones: int = 3, **changes: Any) -> None:
-        made = program(**{"browser_wait": 0.05, "steps": 1000, **changes})
-        self.path, self.rng, self.step = folder / "ledger", np.random.default_rng(1), 0
-        self.model, self.remote_model = (FlatModel.of(made) for _ in range(2))
-        ledger = WageLedger.open(self.path, LedgerState(str(RATE), str(STAKE), 1000), lambda: self.step * BATCH)
-        self.pool = BrowserPool(made.spec, ledger, random.Random(1))
-        self.phones = [Phone(self, number + 1) for number in range(phones)]
+    def invited(self, number: int, device: Device = PHONE, cap: int = 10**30) -> Phone:
+        invite(self.ledger, visitor(number).signer, cap)
+        return self.gateway.connect(number, device)
 
     def train(self, steps: int) -> list[bool]:
-        """Return whether each step's gradient, loss and trace have the same bits as when computed alone."""
+        """Take certified steps, and return whether each has the same bits as when computed alone."""
+        gateway = self.gateway
+        expected = result_digest(self.model.gradient(DATA))
         exact = []
         for _ in range(steps):
-            batch = DATA.take(self.rng.integers(0, len(DATA), BATCH))
-            found = self.pool.gradient(self.step, self.model, batch)
-            exact.append(result_digest(found) == result_digest(self.model.gradient(batch)))
-            self.step += 1
+            started = gateway.now
+            exact.append(result_digest(gateway.gradient(DATA)) == expected)
+            self.seconds.append(round(gateway.now - started, 6))
+            self.ledger.certify(JOB, {gateway.step: len(DATA)})
+            gateway.step += 1
+        assert max(self.seconds) <= ALONE
         return exact
 
+    def earned(self, phone: Phone) -> int:
+        return self.ledger.statement(phone.visitor.signer).locked
 
-def scaled(factor: float) -> Callable[[Gradient], Gradient]:
-    return lambda result: result._replace(vector=(result.vector + np.float32(1e-30)) * np.float32(factor))
+
+@pytest.fixture
+def ledger() -> Iterator[Ledger]:
+    with Ledger.opened(None) as opened:
+        yield opened
 
 
-def flip_last_bit(result: Gradient, part: str) -> Gradient:
+def flip_last_bit(result: Gradient, part: str = "vector") -> Gradient:
     values = np.array(getattr(result, part), np.float32, ndmin=1)
     values.view(np.int32)[-1] ^= 1
     return result._replace(**{part: float(values[0]) if part == "loss" else values})
 
 
-def test_honest_browsers_are_paid_for_every_sample_and_rarely_checked(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path)
-    assert all(gateway.train(300))
-    assert [phone.samples for phone in gateway.phones] == [sum(phone.sizes) for phone in gateway.phones]
-    state = LedgerState.read(gateway.path)
-    assert 0.05 < state.checked / state.delegated < 0.15
-    assert sum(state.payments(300 * BATCH * RATE).values()) == state.wage(state.delegated) > state.wage(200 * BATCH)
+def double(result: Gradient) -> Gradient:
+    return result._replace(vector=2 * result.vector)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("factor", [0.0, -1.0, 1.1, 1e9, np.nan])
-def test_a_newcomer_that_lies_earns_nothing_and_changes_nothing(tmp_path: Path, factor: float) -> None:
-    gateway = Gateway(tmp_path)
-    gateway.phones[0].behavior = scaled(factor)
-    assert all(gateway.train(60))
-    assert gateway.phones[0].sizes and not gateway.phones[0].samples and gateway.phones[1].samples
+def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)))
+    assert all(scene.train(30))
+
+    assert np.mean(scene.seconds[2:]) < ALONE / 2
+    assert scene.earned(fast) > 2 * max(scene.earned(slow), scene.earned(distant))
+    for phone in (fast, slow, distant):
+        assert 0 < 0.9 * TERMS.wage(phone.assigned) <= scene.earned(phone) <= TERMS.wage(phone.assigned)
+    book = ledger.books()[JOB]
+    assert 0.02 < book.checked / book.delegated < 0.1
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("factor", [0.0, 100.0, np.inf, -1.0])
-def test_a_trusted_liar_forfeits_all_its_pay(tmp_path: Path, factor: float) -> None:
-    gateway = Gateway(tmp_path)
-    gateway.train(60)
-    liar = gateway.phones[0]
-    liar.behavior = scaled(factor)
-    assert liar.samples
-    exact = gateway.train(100)
-    assert liar.rejected and all(exact[-10:])
-    assert liar.browser.id.payout not in LedgerState.read(gateway.path).payments(160 * BATCH * RATE)
+@pytest.mark.parametrize("device", [Device(noise=1.5), Device(30.0), Device(upload=20.0), Device(0.0, 0.0, 0.0, 0.0)])
+def test_no_device_lengthens_a_step(ledger: Ledger, device: Device) -> None:
+    scene = Scene.of(ledger)
+    for number in range(15):
+        scene.invited(number, device)
+        scene.gateway.connect(100 + number, device)
+    assert all(scene.train(8))
 
 
-def test_a_vanished_tab_loses_only_its_unfinished_samples(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, browser_wait=300)
-    gateway.train(40)
-    gone = gateway.phones[0]
-    gone.behavior, earned = gone.close, gone.samples
-    assert all(gateway.train(3)) and gone.samples == earned
-    reopened = Phone(gateway, 1)
-    gateway.train(10)
-    assert reopened.samples == earned + sum(reopened.sizes) > earned
+def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    silent, gone = scene.invited(1), scene.invited(2)
+    scene.train(3)
+    earned = scene.earned(silent), scene.earned(gone)
+    silent.behavior = lambda _: None
+    scene.gateway.call_at(scene.gateway.now + 1, gone.close)
+    assert all(scene.train(3))
+    assert (scene.earned(silent), scene.earned(gone)) == earned
+
+    reopened = scene.gateway.connect(2, PHONE)
+    scene.train(2)
+    assert scene.earned(reopened) > earned[1] > 0
 
 
-def test_a_silent_browser_delays_one_step_and_a_silent_newcomer_none(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=1)
-    gateway.train(20)
-    gateway.phones[0].behavior, assigned = lambda _: None, len(gateway.phones[0].sizes)
-    assert all(gateway.train(5)) and len(gateway.phones[0].sizes) == assigned + 1
-
-    patient = Gateway(tmp_path / "other", phones=20, browser_wait=300)
-    for phone in patient.phones:
-        phone.behavior = lambda _: None
-    assert all(patient.train(10))
+def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    phone = scene.invited(1, Device(40.0))
+    scene.train(10)
+    assert (phone.assigned, phone.browser.idleness) == (0, Idleness.TOO_SLOW)
+    phone.device = PHONE
+    scene.train(8)
+    assert scene.earned(phone) and not phone.browser.idleness
 
 
-def test_results_are_added_in_the_jobs_order_whichever_arrives_first(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=5)
-    gateway.train(60)
-    before = gateway.pool.ledger.state.delegated
-    assert all(gateway.train(20))
-    assert gateway.pool.ledger.state.delegated - before == 20 * (BATCH - 4), "the gateway keeps one micro-batch"
+def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    phone = scene.gateway.connect(1, Device(1.0))
+    assert all(scene.train(25))
+    assert scene.seconds[1] == ALONE and np.mean(scene.seconds[-5:]) < 0.7 * ALONE
+    assert scene.earned(phone) > TERMS.liability
 
 
-def test_browsers_take_part_in_local_steps_without_changing_a_bit(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, local={"steps": 5})
-    gateway.train(60)
-    before = gateway.pool.ledger.state.delegated
-    shared = contribution(gateway.model, DATA, 0, partial(gateway.pool.gradient, 0, gateway.model))
-    assert result_digest(shared) == result_digest(contribution(gateway.model, DATA, 0))
-    assert gateway.pool.ledger.state.delegated - before > len(DATA) / 2
+@pytest.mark.parametrize("share", [0.0, 0.2])
+def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, share: float) -> None:
+    scene = Scene.of(ledger, newcomer_share=share)
+    for generation in range(5):
+        phones = [scene.gateway.connect(20 * generation + number, PHONE) for number in range(20)]
+        scene.train(2)
+        for phone in phones:
+            phone.close()
+    book = ledger.books()[JOB]
+    assert share / 2 * book.computed <= book.checked <= share * book.computed
+
+
+def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    for number in range(6):
+        scene.invited(number)
+    scene.train(10)
+    for number in range(10, 40):
+        scene.gateway.connect(number, Device(0.1, 0.1, 0.1))
+        scene.gateway.connect(100 + number, PHONE).behavior = lambda _: None
+    scene.train(10)
+    assert np.mean(scene.seconds[12:]) < 1.1 * np.mean(scene.seconds[2:10])
 
 
 @pytest.mark.parametrize("part", ["vector", "loss", "trace"])
-def test_one_wrong_bit_ends_in_a_ban(tmp_path: Path, part: str) -> None:
-    gateway = Gateway(tmp_path, phones=1)
-    gateway.train(20)
-    (liar,) = gateway.phones
-    assert gateway.pool.ledger.is_trusted(liar.browser.id)
+def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: Ledger, part: str) -> None:
+    scene = Scene.of(ledger)
+    liar = scene.gateway.connect(1, PHONE)
     liar.behavior = partial(flip_last_bit, part=part)
-    gateway.train(30)
-    assert liar.rejected and not liar.samples
+    assert all(scene.train(4))
+    assert "wrong" in liar.rejected and not scene.earned(liar)
 
 
-@pytest.mark.slow
-def test_silent_sockets_take_no_work_from_others(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=1)
-    gateway.train(2)
-    for step in range(40):
-        for number in range(60):
-            Phone(gateway, 2 + number).behavior = lambda _: None
-        earned = gateway.phones[0].samples
-        gateway.train(1)
-        assert step < PROBATION + 2 or gateway.phones[0].samples - earned >= BATCH / 3
+def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in_the_step(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.25)
+    liar = scene.invited(1, Device(0.1, 0.1, 0.1))
+    scene.train(3)
+    assert scene.earned(liar)
+    when_rejected: list[int] = []
+    liar.browser.reject = lambda _: when_rejected.append(scene.earned(liar))
+    liar.behavior = double
+    assert all(scene.train(1)) and when_rejected == [0]
+    assert not ledger.arrive(liar.visitor) and not ledger.pledge(JOB, [liar.visitor])
 
 
-def test_waiting_for_a_browser_can_be_canceled(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=1, browser_wait=300)
-    gateway.train(20)
+@pytest.mark.parametrize("spec", [{}, {"local": {"steps": 3}}], ids=["synchronous", "local steps"])
+def test_tracing_names_the_liar_and_nobody_else(ledger: Ledger, spec: dict[str, Any]) -> None:
+    scene = Scene.of(ledger, spec, check_rate=0.0)
+    gateway = scene.gateway
+    liar, *_ = (scene.invited(number, Device(1.0, 0.1, 0.1)) for number in range(3))
+    honest = FlatModel.of(program(**spec))
+    expected = result_digest(contribution(honest, DATA, 0))
+    assert result_digest(contribution(gateway, DATA, 0)) == expected
+    assert len({each.signer for each in ledger.unchecked(JOB, 0)}) == 3
+    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0))
+
+    liar.behavior = double  # in another attempt at the same step
+    assert result_digest(contribution(gateway, DATA, 0)) != expected
+    assert find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)) == {liar.visitor.signer}
+
+    honest.parameters += 1
+    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
+
+
+def test_no_result_is_used_that_the_ledger_could_not_record(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
+    liar = scene.invited(1)
+    scene.train(2)
+    liar.behavior = double
+    with patch.object(ledger, "record", side_effect=sqlite3.OperationalError("database or disk is full")):
+        assert all(scene.train(1))
+    assert "cannot record" in liar.rejected
+
+
+def test_a_gradient_of_several_waves_has_the_same_bits(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "MAX_WAVE", 10)
+    scene = Scene.of(ledger)
+    phone = scene.invited(1)
+    assert all(scene.train(3)) and scene.earned(phone)
+
+
+def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
+    phone = scene.invited(1)
+    scene.train(2)
 
     def cancel() -> None:
-        if gateway.phones[0].browser.assignment and gateway.pool.ledger.state.computed > computed:
-            raise CancelledError
+        raise CancelledError
 
-    gateway.phones[0].behavior, computed = lambda _: None, gateway.pool.ledger.state.computed
-    token = cancellation_check.set(cancel)
+    scene.gateway.call_at(scene.gateway.now + 0.5, cancel)
     with pytest.raises(CancelledError):
-        gateway.train(1)
-    cancellation_check.reset(token)
-
-
-@pytest.mark.parametrize(("local_steps", "expected"), [(5, 50), (50, MAX_BROWSER_WAIT)])
-def test_a_planned_job_waits_for_browsers_in_each_local_step(local_steps: int, expected: float) -> None:
-    assert with_local_steps(program(browser_wait=10, steps=1000).spec, local_steps).browser_wait == expected
-
-
-def test_a_ban_is_saved_before_the_step_ends(tmp_path: Path) -> None:
-    gateway = Gateway(tmp_path, phones=1)
-    gateway.train(2)
-    (liar,) = gateway.phones
-    saved: list[LedgerState] = []
-    liar.browser.reject = lambda _: saved.append(LedgerState.read(gateway.path))
-    liar.behavior = scaled(2.0)
-    gateway.train(1)
-    assert saved[0].accounts[liar.browser.id].banned
+        scene.gateway.gradient(DATA.take(np.arange(90, 10, -1)))
+    assert phone.browser.held
+    assert all(scene.train(2))

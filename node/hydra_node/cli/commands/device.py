@@ -1,0 +1,57 @@
+"""`hydra-node device`: invite the phones and browsers that a gateway trusts without a bond."""
+
+from typing import Annotated
+
+import segno
+import typer
+
+from hydra_node.cli.console.client_options import ChainOptions, StoreOptions, open_client
+from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.web.gateway.devices import DEFAULT_CAP, GatewayDevices
+
+
+def invite(
+    count: Annotated[int, typer.Option(help="Number of links; each serves one device.")] = 1,
+    cap: Annotated[str, typer.Option(help="Tokens for which you vouch, for each device.")] = DEFAULT_CAP,
+    *,
+    chain: ChainOptions,
+    store: StoreOptions,
+    output: InteractiveOutput,
+) -> None:
+    """Make links for devices that you trust.
+
+    An invited device speeds your gateway up at once, and is paid after each job. If it lies, you lose the job's stake.
+
+    Example: hydra-node device invite --wallet alice --count 3
+    """
+    for each in GatewayDevices(open_client(output, chain, store)).invite(count, cap):
+        output.event("invitation", f"invitation {each.number}: {each.link}", number=each.number, link=each.link)
+        if not output.as_json:
+            segno.make_qr(each.link).terminal(compact=True)
+
+
+def list_(chain: ChainOptions, store: StoreOptions, output: Output) -> None:
+    """List a gateway's invitations.
+
+    Example: hydra-node device list --wallet alice
+    """
+    client = open_client(output, chain, store)
+    rows = [(each.number, each.state, each.cap_wei, each.signer) for each in GatewayDevices(client).invitations()]
+    empty = "no invitations; make one with: hydra-node device invite"
+    output.table("invitations", ("number", "state", "cap_wei", "key"), rows, empty, client.session.reader.currency)
+
+
+def revoke(
+    number: Annotated[int, typer.Argument(help="Invitation number, as listed by `device list`.")],
+    chain: ChainOptions,
+    store: StoreOptions,
+    output: Output,
+) -> None:
+    """Revoke an invitation.
+
+    A device that has used it keeps its pay, and goes on as a stranger.
+
+    Example: hydra-node device revoke 2 --wallet alice
+    """
+    GatewayDevices(open_client(output, chain, store)).revoke(number)
+    output.event("revoked", f"revoked invitation {number}", number=number)

@@ -1,0 +1,43 @@
+"""What a job needs if the phones behind a gateway are to shorten its steps.
+
+A phone downloads the trainable weights in every step, and uploads a gradient of the same size for every micro-batch.
+The gateway does not wait for it. So a job needs few such weights, and steps that outlast one round trip.
+"""
+
+import math
+
+from rich.filesize import decimal
+
+from hydra_node.compute.spec import TrainingSpec
+
+MIN_BATCH = 256  # even if a small dataset then takes more epochs
+AMPLE_SHARE = 2048  # samples for each trainer, which make about 64 micro-batches of short texts
+MIN_MICRO_BATCHES = 16  # in one trainer's share of a step
+LORA_RANK = 4  # at which a phone uploads about as fast as it computes
+OVERHEAD_TOKENS = 64  # charged for each micro-batch, so that few are small
+
+# A typical phone.
+LINK_SPEED = 10e6 / 8  # bytes per second, in each direction
+RELATIVE_SPEED = 0.4  # against one core of the sponsor's machine
+
+MIN_USEFUL_SPEEDUP = 1.2
+
+
+def max_rows(share: float) -> int:
+    """Return the most samples in a micro-batch, given one trainer's `share` of an optimizer step."""
+    return max(1, int(share / MIN_MICRO_BATCHES))
+
+
+def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float) -> str:
+    """Tell a sponsor how much phones can help, given the most samples in a micro-batch and the speed of one core."""
+    share = spec.global_batch / spec.inner_steps / spec.min_trainers
+    alone = share / samples_per_s
+    vector_bytes = 4 * spec.parameters
+    first_result = 2 * vector_bytes / LINK_SPEED + micro_batch / samples_per_s / RELATIVE_SPEED
+    facts = (
+        f"a gateway's core takes {alone:,.2f} s for its {math.ceil(share / micro_batch)} or more micro-batches, and a "
+        f"phone on 10 Mbit/s {first_result:,.2f} s for its first ({decimal(vector_bytes)} each way)"
+    )
+    if alone < MIN_USEFUL_SPEEDUP * first_result:
+        return f"{facts}, so such phones cannot help: raise --batch, or train fewer weights (--lora, --head-only)"
+    return f"{facts}, so enough such phones make it up to {alone / first_result:.1f} times as fast"

@@ -1,0 +1,61 @@
+"""An operator's handle on the devices that its gateway trusts without a bond."""
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+
+from hydra_node.chain.amounts import pluralize
+from hydra_node.client.account import Amount, positive_amount
+from hydra_node.client.client import Client
+from hydra_node.client.node import Node
+from hydra_node.errors import InvalidOptionError
+from hydra_node.web.gateway.pay import invitations
+from hydra_node.web.gateway.pay.invitations import Invitation
+from hydra_node.web.gateway.pay.ledger import Ledger, ledger_path
+
+DEFAULT_CAP = "1000"  # tokens, which covers any job with the default reward
+MAX_AT_ONCE = 256
+
+
+class GatewayDevices:
+    """Invites devices to the gateway of a `client`'s wallet. A running gateway applies changes from its next step."""
+
+    def __init__(self, client: Client) -> None:
+        self._session = client.session
+
+    def invite(self, count: int = 1, cap: Amount = DEFAULT_CAP) -> list[Invitation]:
+        """Make links, each of which serves one device. A false result of such a device can cost you a job's stake.
+
+        Args:
+            count: How many.
+            cap: The tokens for which you vouch. In a job whose liability is higher, the device also needs a bond.
+
+        Raises:
+            HydraError: An argument is invalid, the user declines, or this wallet has never run a gateway.
+        """
+        if not 1 <= count <= MAX_AT_ONCE:
+            raise InvalidOptionError(f"cannot invite {count} devices", expected=f"1 to {MAX_AT_ONCE}")
+        currency = self._session.reader.currency
+        wei = positive_amount(cap, currency)
+        self._session.confirm(
+            f"Vouch for {pluralize(count, 'device')} with {currency.format(wei)} each?"
+            " An invited device that lies can cost you a job's stake, and you get nothing back."
+        )
+        with self._transaction() as db:
+            return [invitations.create(db, wei) for _ in range(count)]
+
+    def invitations(self) -> list[Invitation]:
+        """Return all invitations, without their links."""
+        with self._transaction() as db:
+            return invitations.listed(db)
+
+    def revoke(self, number: int) -> None:
+        """End an invitation. A device that has used it keeps its pay, and goes on as a stranger. Raises HydraError."""
+        with self._transaction() as db:
+            invitations.revoke(db, number)
+
+    @contextlib.contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        path = ledger_path(self._session.reader, Node(self._session).folder)
+        with Ledger.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
+            yield db

@@ -1,0 +1,107 @@
+"""Invitations, with which a gateway's operator vouches for a device in place of a bond.
+
+An invitation is a link with a secret. The first key that presents the secret is checked as if its bond were larger by
+the invitation's cap. If that device lies, the operator bears the loss. Each function runs in a `Ledger.transaction`.
+"""
+
+import hashlib
+import secrets
+import sqlite3
+from dataclasses import dataclass
+from enum import StrEnum, auto
+
+from hydra_node.errors import HydraError
+
+SCHEMA = """
+CREATE TABLE IF NOT EXISTS invitations (
+    number INTEGER PRIMARY KEY, secret_hash BLOB UNIQUE, cap TEXT, signer TEXT DEFAULT '', revoked INTEGER DEFAULT 0
+);
+CREATE INDEX IF NOT EXISTS invitations_by_signer ON invitations (signer);
+CREATE TABLE IF NOT EXISTS page (url TEXT);
+"""
+
+
+class InvitationState(StrEnum):
+    """Whether an invitation still awaits its device. A false result also revokes it."""
+
+    UNUSED = auto()
+    USED = auto()
+    REVOKED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """An operator's word for one device.
+
+    Attributes:
+        number: Identifies it.
+        cap_wei: The amount for which the operator vouches.
+        state: Whether it is in use.
+        signer: The address of the key that has used it, if any.
+        link: What the device opens. It is known only when the invitation is made.
+    """
+
+    number: int
+    cap_wei: int
+    state: InvitationState = InvitationState.UNUSED
+    signer: str = ""
+    link: str = ""
+
+
+def remember_page(db: sqlite3.Connection, url: str) -> None:
+    """Store the URL of the gateway's page, so that another process can make links to it."""
+    db.execute("DELETE FROM page")
+    db.execute("INSERT INTO page VALUES (?)", (url,))
+
+
+def create(db: sqlite3.Connection, cap: int) -> Invitation:
+    """Make an invitation that vouches for `cap` wei. Raises HydraError if the gateway has never run."""
+    page = db.execute("SELECT url FROM page").fetchone()
+    if page is None:
+        remedy = "start `hydra-node gateway` first, with the same --wallet and --data-dir"
+        raise HydraError("this wallet has not run a gateway on this network", remedy=remedy)
+    secret = secrets.token_hex(16)
+    number = db.execute("INSERT INTO invitations (secret_hash, cap) VALUES (?, ?)", (_hash(secret), str(cap))).lastrowid
+    assert number is not None
+    # Browsers do not send a fragment, so the secret stays out of a proxy's log.
+    return Invitation(number, cap, link=f"{page[0]}#invitation={secret}")
+
+
+def redeem(db: sqlite3.Connection, secret: str, signer: str) -> None:
+    """Bind an invitation to a key. Safe to repeat. Raises HydraError, with a sentence for the visitor."""
+    update = "UPDATE invitations SET signer = ? WHERE secret_hash = ? AND signer IN ('', ?) AND NOT revoked"
+    if not db.execute(update, (signer, _hash(secret), signer)).rowcount:
+        raise HydraError("This invitation was used on another device, or is not valid. Ask for a new one.")
+
+
+def vouched(db: sqlite3.Connection, signer: str) -> int:
+    """Return the wei for which the operator vouches for a key."""
+    rows = db.execute("SELECT cap FROM invitations WHERE signer = ? AND NOT revoked", (signer,))
+    return max((int(cap) for (cap,) in rows), default=0)
+
+
+def revoke(db: sqlite3.Connection, number: int) -> None:
+    """End an invitation. A device that has used it keeps its pay, and goes on as a stranger. Raises HydraError."""
+    if all(each.number != number for each in listed(db)):
+        raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node device list")
+    db.execute("UPDATE invitations SET revoked = 1 WHERE number = ?", (number,))
+
+
+def revoke_key(db: sqlite3.Connection, signer: str) -> None:
+    """End the invitations that a key has used, if any."""
+    db.execute("UPDATE invitations SET revoked = 1 WHERE signer = ?", (signer,))
+
+
+def listed(db: sqlite3.Connection) -> list[Invitation]:
+    """Return all invitations, oldest first."""
+    found = []
+    for number, cap, signer, is_revoked in db.execute("SELECT number, cap, signer, revoked FROM invitations"):
+        state = InvitationState.USED if signer else InvitationState.UNUSED
+        if is_revoked:
+            state = InvitationState.REVOKED
+        found.append(Invitation(number, int(cap), state, signer))
+    return found
+
+
+def _hash(secret: str) -> bytes:
+    return hashlib.sha256(secret.encode()).digest()

@@ -1,0 +1,159 @@
+"""Which browser gets which micro-batch. Pure; times are in seconds, and sizes in a graph's counted operations.
+
+The gateway never waits, so a result is useful only if it arrives while the gateway still has other work. `plan` is list
+scheduling by earliest finish time (Topcuoglu, Hariri and Wu 2002), which stops at that moment.
+"""
+
+import heapq
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import NamedTuple, Self
+
+WINDOW = 2  # assignments that a browser holds, so that it computes one while it uploads the other
+MARGIN = 1.1  # on a predicted time, because a late result wastes a phone's work
+SMOOTHING = 0.5  # the weight of a new measurement
+
+
+def smoothed(estimate: float, measured: float) -> float:
+    """Return an exponential moving average. An `estimate` of zero stands for none."""
+    if not estimate:
+        return measured
+    return estimate + SMOOTHING * (measured - estimate)
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """A device's measured speed and link.
+
+    Attributes:
+        compute: For one operation.
+        round_trip: For receiving the parameters and sending a result.
+        upload: For sending a result.
+    """
+
+    compute: float
+    round_trip: float
+    upload: float
+
+    @classmethod
+    def of_trial(cls, size: int, computing: float, elapsed: float) -> Self:
+        """Return the pace of a device that answered after `elapsed`, of which it spent `computing` on the gradient."""
+        round_trip = elapsed - computing
+        return cls(computing / size, round_trip, round_trip / 2)
+
+    def after_idle(self, size: int, computing: float, elapsed: float, *, had_parameters: bool) -> Self:
+        """Learn from a result for which the device had nothing else to do."""
+        pace = replace(self, compute=smoothed(self.compute, computing / size))
+        if had_parameters:
+            return replace(pace, upload=smoothed(self.upload, elapsed - computing))
+        round_trip = smoothed(self.round_trip, elapsed - computing)
+        return replace(pace, round_trip=round_trip, upload=min(self.upload, round_trip))
+
+    def after_queue(self, size: int, computing: float, gap: float) -> Self:
+        """Learn from a result that came `gap` after the one before it. The slower of the two stages sets that gap."""
+        is_link_bound = gap > MARGIN * computing
+        upload = gap if is_link_bound else min(self.upload, gap)
+        return replace(self, compute=smoothed(self.compute, computing / size), upload=smoothed(self.upload, upload))
+
+    def finish(self, size: int, backlog: float, *, has_parameters: bool) -> float:
+        """Return how long from now a result takes, if the device's earlier ones take `backlog`."""
+        computing = size * self.compute
+        transfer = self.upload if has_parameters else self.round_trip
+        return max(computing + transfer, backlog + max(computing, self.upload))
+
+
+class Candidate(NamedTuple):
+    """A measured browser.
+
+    Attributes:
+        pace: Its speed and link.
+        backlog: The time until it should have answered what it holds.
+        has_parameters: Whether it has been sent those of this gradient.
+        room: How many assignments it can take now.
+        quota: How many more it may get in this gradient.
+    """
+
+    pace: Pace
+    backlog: float
+    has_parameters: bool
+    room: int
+    quota: float
+
+
+class Choice(NamedTuple):
+    """The indices of a micro-batch and of the candidate that gets it now, and the time until it should `finish`."""
+
+    batch: int
+    candidate: int
+    finish: float
+
+
+def plan(
+    sizes: Sequence[int], candidates: Sequence[Candidate], own_pace: float, own_backlog: float
+) -> Iterator[Choice]:
+    """Yield the assignments to send now.
+
+    Candidates without room take part too. Otherwise a slow device would get what a fast one could still deliver sooner.
+
+    Args:
+        sizes: Those of the unassigned micro-batches, in the order in which to give them away.
+        candidates: The browsers. Of two equal ones, the first is preferred.
+        own_pace: The gateway's time for one operation.
+        own_backlog: Its time for the micro-batch in progress, and for the checks that are due.
+    """
+    if not sizes:
+        return
+    states = list(candidates)
+
+    def finish(index: int, size: int) -> float:
+        state = states[index]
+        return state.pace.finish(size, state.backlog, has_parameters=state.has_parameters)
+
+    own_finish = own_backlog + own_pace * sum(sizes)
+    queue = sorted((finish(index, sizes[0]), index) for index, state in enumerate(states) if state.quota > 0)
+    room = sum(states[index].room for _, index in queue)
+    batch = 0
+    while queue and room and batch < len(sizes):
+        _, index = heapq.heappop(queue)
+        state = states[index]
+        size = sizes[batch]
+        arrival = finish(index, size)
+        if state.quota <= 0 or MARGIN * arrival > own_finish - own_pace * size:
+            room -= state.room
+            continue
+        if state.room:
+            room -= 1
+            yield Choice(batch, index, arrival)
+        own_finish -= own_pace * size
+        batch += 1
+        states[index] = Candidate(state.pace, arrival, True, max(0, state.room - 1), state.quota - 1)
+        heapq.heappush(queue, (finish(index, size), index))
+
+
+def quotas(extra_checks: Sequence[float], wanted: Sequence[int], budget: float) -> list[float]:
+    """Divide a gradient's budget for newcomers, whose work the gateway pays for although it also repeats it.
+
+    Half goes round, so that every visitor earns something. The rest goes to the largest bonds: they are the closest to
+    being useful, and a flood of new keys cannot displace them.
+
+    Args:
+        extra_checks: For each browser, in random order, how far its check probability exceeds that of a full bond.
+        wanted: How many micro-batches each could probably compute.
+        budget: The expected extra checks to allow.
+
+    Returns:
+        The most micro-batches for each browser; infinite for a full bond.
+    """
+    given = [0.0 if extra else math.inf for extra in extra_checks]
+    newcomers = [index for index, extra in enumerate(extra_checks) if extra]
+    left = budget
+    for index in newcomers:
+        if left > budget / 2 and left >= extra_checks[index]:
+            given[index] = 1
+            left -= extra_checks[index]
+    for index in sorted(newcomers, key=extra_checks.__getitem__):
+        more = max(0, min(wanted[index] - given[index], left // extra_checks[index]))
+        given[index] += more
+        left -= more * extra_checks[index]
+    return given

@@ -1,0 +1,82 @@
+"""A browser gets a false result past its gateway and asks for its bond before the conviction."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from harness.scripted_browsers import ScriptedBrowser
+from hydra_node.chain.bindings.events import TrainerBanned
+from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.p2p.tasks import in_background
+from hydra_node.web.gateway.pay.bonds import WageTerms
+from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
+from tests.support.gateway import staked_nodes, start_staked
+from tests.support.training.trainers import is_
+from tests.support.validator.audited_job import STAKE, audited_job
+from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, running_world
+
+pytestmark = pytest.mark.timeout(900)
+JOB = {
+    "micro_batch": 2, "steps": 30, "global_batch": 400, "audit_rate": 1, "rate": HYDRA // 10**6,
+    "min_trainers": 2, "shares": "equal", "browsers": True,
+}  # fmt: skip
+BOND = 2 * STAKE
+EARLIER_JOB = 99
+
+
+class Saboteur(FlatModel):
+    """Works honestly at first."""
+
+    results = 0
+
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        self.results += 1
+        result = super().micro_gradient(batch)
+        return result._replace(vector=result.vector + 1) if self.results > 30 else result
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser(world: World) -> None:
+    async with contextlib.AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", images=500, **JOB))
+        wallet = job.client("gateway")
+        honest = ScriptedBrowser(1, FlatModel.of(job.job.program), wallet.address)
+        liar = ScriptedBrowser(2, Saboteur.of(job.job.program), wallet.address)
+        with Ledger.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
+            ledger.open_job(EARLIER_JOB, WageTerms(BOND, BOND, 0))
+            ledger.record(EARLIER_JOB, 0, Work({Visitor(each.address, each.address): 1 for each in (honest, liar)}))
+            ledger.close_job(EARLIER_JOB, 1, 2 * BOND)
+
+        peer = ("--bootstrap", str(job.host.address))
+        gateway = await start_staked(world, "gateway", "gateway", "--web=127.0.0.1:0", "--check-rate=0", *peer)
+        (await enter(staked_nodes())).append(gateway)
+        url = (await gateway.wait_for(is_("gateway")))["url"].rstrip("/")
+        http = await enter(aiohttp.ClientSession())
+        await gateway.wait_for(is_("joined"))
+        while not await (await http.get(f"{url}/compute/offer")).json():
+            await asyncio.sleep(POLL_SECONDS)
+        await enter(in_background(*[each.work(await each.connect(http, url)) for each in (honest, liar)]))
+        await job.train("ann")
+
+        await gateway.wait_for(is_("step"))
+        for each in (honest, liar):
+            assert int((await each.withdraw(http, url))["locked_wei"]) >= STAKE
+        traced = await gateway.wait_for(is_("liar_traced"))
+        result = await gateway.wait_for(is_("gateway_result"))
+        slashed = (await job.event(TrainerBanned, trainer=wallet.address)).slashed
+
+        assert liar.address in traced["message"] and result["banned"] == 1
+        assert result["forfeited_wei"] >= slashed == STAKE
+        balance = job.sponsor.token.balance_of
+        await job.until(lambda: balance(honest.address) == BOND + result["browsers_wei"], "the honest browser's pay")
+        assert await asyncio.to_thread(balance, liar.address) <= BOND - STAKE
