@@ -52,6 +52,7 @@ nav:
       - how-to/windows-and-macos.md
       - how-to/contribute-data.md
       - how-to/volunteer.md
+      - how-to/compute-on-a-phone.md
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md
       - how-to/run-a-gateway.md

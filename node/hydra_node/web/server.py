@@ -32,8 +32,10 @@ _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css",
     ".js": "text/javascript",
+    ".png": "image/png",
     ".svg": "image/svg+xml",
     ".wasm": "application/wasm",
+    ".webmanifest": "application/manifest+json",
 }
 _HEADERS: Final = {
     "X-Content-Type-Options": "nosniff",

@@ -22,6 +22,7 @@ def gateway(
     context: typer.Context,
     web: Annotated[str, typer.Option(help="HOST:PORT of the page; 0.0.0.0:8480 for other devices.")] = "127.0.0.1:8480",
     public_url: Annotated[str, typer.Option(help="URL that browsers use, if it has a DNS name or a proxy.")] = "",
+    public_rpc: Annotated[str, typer.Option(help="JSON-RPC URL to publish, for wallets that lack the chain.")] = "",
     behind_proxy: Annotated[bool, typer.Option("--behind-proxy", help="Trust a proxy's X-Forwarded-For.")] = False,
     certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain, to serve HTTPS.")] = None,
     key: Annotated[Path | None, typer.Option(help="PEM private key of the certificate.")] = None,
@@ -52,6 +53,7 @@ def gateway(
     settings = GatewayOptions(
         web=web,
         public_url=public_url,
+        public_rpc=public_rpc,
         behind_proxy=behind_proxy,
         certificate=certificate,
         key=key,

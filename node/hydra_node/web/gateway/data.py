@@ -51,10 +51,16 @@ class SignatureQuery(msgspec.Struct):
 
 
 class DataApi:
-    """The routes under /data/."""
+    """The routes under /data/.
 
-    def __init__(self, relayer: Relayer) -> None:
+    Args:
+        relayer: Submits what visitors upload.
+        public_rpc: The URL with which a visitor's wallet adds the chain. The gateway's own may hold an API key.
+    """
+
+    def __init__(self, relayer: Relayer, public_rpc: str = "") -> None:
         self._relayer = relayer
+        self._public_rpc = public_rpc
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
         self._requests: Counter[str] = Counter()
         self._buffered: Counter[str] = Counter()
@@ -73,6 +79,7 @@ class DataApi:
         client = self._relayer.client
         chain = {
             "chain_id": client.deployment.chain_id,
+            "public_rpc": self._public_rpc,
             "gateway": client.address,
             "registry": client.submissions.address,
             "currency": msgspec.to_builtins(client.currency),

@@ -41,6 +41,7 @@ class GatewayOptions:
     Attributes:
         web: HOST:PORT of the page; "0.0.0.0:8480" for other devices.
         public_url: The URL that browsers use, if it has a DNS name or a proxy.
+        public_rpc: A JSON-RPC URL that anyone may see, with which visitors' wallets add the chain.
         behind_proxy: Whether to trust a proxy's X-Forwarded-For.
         certificate: A PEM certificate chain, to serve HTTPS, with its private `key`.
         relay_budget: The limit on a day's fees plus open bonds, in tokens.
@@ -57,6 +58,7 @@ class GatewayOptions:
 
     web: str = "127.0.0.1:8480"
     public_url: str = ""
+    public_rpc: str = ""
     behind_proxy: bool = False
     certificate: Path | None = None
     key: Path | None = None
@@ -74,6 +76,8 @@ class GatewayOptions:
     def __post_init__(self) -> None:
         if self.public_url and not self.public_url.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
+        if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
+            raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
         if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1 and 0 <= self.newcomer_share <= 1):
@@ -124,7 +128,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
         ):
             payouts = Payouts(chain, host, ledger, report)
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs)
-            routes: list[AbstractRouteDef] = [*DataApi(relayer).routes(), *compute.routes()]
+            routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
             server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
             async with server.running(address, port, tls) as chosen:
                 url = options.public_url or link(address, chosen, secure=tls is not None)

@@ -4,8 +4,7 @@ import { at, field, reporting } from "./dom.js";
 import { Form } from "./form.js";
 import { photoItem, textItem } from "./items.js";
 import { ask, showSubmissions, submit } from "./submissions.js";
-
-const POLL_MS = 3000;
+import { pollDelay } from "./traffic.js";
 
 export function mount() {
   const form = new Form();
@@ -44,5 +43,5 @@ async function poll(form) {
   } catch (error) {
     at("data-note").textContent = error.message;
   }
-  setTimeout(poll, POLL_MS, form);
+  setTimeout(poll, pollDelay(), form);
 }

@@ -28,3 +28,19 @@ export const reporting = (status, action) => async (event) => {
     at(status).textContent = error.shortMessage ?? error.message;
   }
 };
+
+/** Set an element's text, unless it is the same: screen readers announce every change of a status. */
+export function showText(id, text) {
+  if (at(id).textContent !== clip(text)) at(id).textContent = clip(text);
+}
+
+/** Fill a description list with the names and values of `facts`, leaving out those without a value. */
+export function showFacts(id, facts) {
+  const known = Object.entries(facts).filter(([, value]) => value);
+  at(id).replaceChildren(...known.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+}
+
+/** Let the visitor download a JSON text. */
+export function saveFile(name, json) {
+  h("a", { href: `data:application/json,${encodeURIComponent(json)}`, download: name }).click();
+}

@@ -3,7 +3,7 @@
 
 import { tokens } from "./amounts.js";
 import { groupTable, moment, preview } from "./display.js";
-import { at, field, h, reporting } from "./dom.js";
+import { at, field, h, reporting, showFacts } from "./dom.js";
 import { get, set } from "./vendor/idb-keyval.js";
 
 const CHOSEN = "hydra-campaign";
@@ -160,8 +160,7 @@ function showTerms(campaign, currency) {
     Labels: labels.slice(0, MAX_LABELS_SHOWN).join(", ") + (unlisted > 0 ? ` and ${unlisted} more` : ""),
     Pay: price && `Up to ${tokens(price, currency)} an item, plus any extra pay`,
   };
-  const known = Object.entries(facts).filter(([, value]) => value);
-  at("wanted").replaceChildren(...known.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+  showFacts("wanted", facts);
   const extraPay = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
   const caption = "Most wanted (rare items also score higher)";
   at("groups").replaceChildren(groupTable(caption, campaign.groups, "Extra pay", extraPay));

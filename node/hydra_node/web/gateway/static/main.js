@@ -1,7 +1,9 @@
 // The page's entry point and its wallet section.
 
+import { ComputeSection } from "./compute/section.js";
 import * as data from "./data.js";
-import { at, field, h, reporting } from "./dom.js";
+import { at, field, h, reporting, saveFile } from "./dom.js";
+import { countRequests } from "./traffic.js";
 import * as wallet from "./wallet.js";
 
 /** Return where the pay goes, in a few words and in full. */
@@ -48,8 +50,7 @@ at("payout-form").addEventListener(
 );
 
 at("backup").addEventListener("click", () => {
-  const href = `data:application/json,${encodeURIComponent(wallet.backup())}`;
-  h("a", { href, download: "hydra-key.json" }).click();
+  saveFile("hydra-key.json", wallet.backup());
   at("wallet-status").textContent = "Keep the file private: it can spend the key's tokens.";
 });
 
@@ -67,6 +68,7 @@ at("restore").addEventListener(
 at("pay-goes").addEventListener("click", () => at("wallet").setAttribute("open", ""));
 at("unencrypted").hidden = isSecureContext;
 addEventListener("hydra-wallet", showWallet);
+countRequests();
 data.mount();
 wallet.reconnect();
-import("./compute.js").then((m) => m.mount(document.getElementById("compute")));
+new ComputeSection().mount();

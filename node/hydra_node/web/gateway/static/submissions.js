@@ -4,6 +4,7 @@ import { tokens } from "./amounts.js";
 import { groupTable, moment, preview } from "./display.js";
 import { at, field, h, reporting } from "./dom.js";
 import { encode } from "./items.js";
+import { getJson, request } from "./request.js";
 import { delMany, get, set, update } from "./vendor/idb-keyval.js";
 import { contributor } from "./wallet.js";
 
@@ -34,12 +35,10 @@ const REASONS = {
 };
 
 /** Return the gateway's answer at /data/`path`. A `query` makes it a POST. An error has the HTTP `status`, if any. */
-export async function ask(path, query, body) {
+export function ask(path, query, body) {
   const url = `/data/${path}`;
-  const request = query ? fetch(`${url}?${new URLSearchParams(query)}`, { method: "POST", body }) : fetch(url);
-  const response = await request.catch(() => Promise.reject(new Error("The gateway cannot be reached.")));
-  if (!response.ok) throw Object.assign(new Error(await response.text()), { status: response.status });
-  return response.json();
+  if (!query) return getJson(url);
+  return request(`${url}?${new URLSearchParams(query)}`, { method: "POST", body });
 }
 
 const keptKey = (id) => `kept ${id}`;

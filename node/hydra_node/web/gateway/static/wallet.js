@@ -1,5 +1,6 @@
-// The visitor's accounts: a key made in this page, a payout address, and wallets discovered by EIP-6963.
+// The visitor's accounts: a key made in this page, a payout address, and the browser's wallets.
 
+import { selectChain } from "./chain.js";
 import * as viem from "./vendor/viem.js";
 
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
@@ -17,12 +18,10 @@ function storedKey() {
   return localStorage.getItem(KEY);
 }
 
-/** Return the hex private key of this page, which is created on first use. */
-export async function pageKey() {
-  return storedKey();
-}
+/** Return the viem account of this page's key, which is created on first use. */
+export const pageAccount = () => viem.privateKeyToAccount(storedKey());
 
-export const pageAddress = () => viem.privateKeyToAccount(storedKey()).address;
+export const pageAddress = () => pageAccount().address;
 export const connectedAddress = () => wallet?.address ?? "";
 export const enteredAddress = () => localStorage.getItem(PAYOUT) ?? "";
 
@@ -57,7 +56,12 @@ export function restore(text) {
   changed();
 }
 
-export const wallets = () => store.getProviders();
+/** Return the wallets that announce themselves by EIP-6963, or else the one at `window.ethereum`, if any. */
+export function wallets() {
+  const announced = store.getProviders();
+  if (announced.length > 0 || !("ethereum" in window && window.ethereum)) return announced;
+  return [{ info: { name: "your wallet", rdns: "window.ethereum" }, provider: window.ethereum }];
+}
 
 /** Connect one of `wallets()`. */
 export async function connect({ info, provider }, addresses = viem.requestAddresses) {
@@ -86,6 +90,7 @@ export function reconnect() {
     changed();
   };
   store.subscribe(look);
+  addEventListener("ethereum#initialized", look); // a wallet app may set `window.ethereum` after the page has loaded
   look();
 }
 
@@ -95,7 +100,13 @@ export function reconnect() {
  * The contracts pay only the account that signs. For a payout address, that is a forwarding account derived from the
  * page's key, which permits the gateway to move its tokens. Neither the page's key nor a wallet ever signs a permit.
  */
-export function contributor({ chain_id: chainId, registry, permit_domain: permitDomain, gateway }) {
+export function contributor({
+  chain_id: chainId,
+  public_rpc: publicRpc,
+  registry,
+  permit_domain: permitDomain,
+  gateway,
+}) {
   const [connected, payout] = [wallet, wallet ? "" : enteredAddress()];
   const local = viem.privateKeyToAccount(
     payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey(),
@@ -115,8 +126,7 @@ export function contributor({ chain_id: chainId, registry, permit_domain: permit
       const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
       const commit = typed(domain, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
       if (!connected) return local.signTypedData(commit);
-      if ((await viem.getChainId(connected.client)) !== chainId)
-        await viem.switchChain(connected.client, { id: chainId });
+      await selectChain(connected.client, chainId, publicRpc);
       return viem.signTypedData(connected.client, { account: address, ...commit });
     },
     async signPermit() {

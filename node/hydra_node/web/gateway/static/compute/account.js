@@ -1,0 +1,59 @@
+// This device's account at the gateway: what it has earned, where that money is, and how to leave with it.
+
+import { tokens } from "../amounts.js";
+import { at, showFacts, showText } from "../dom.js";
+import { getJson, postJson } from "../request.js";
+import { sampleCount } from "./format.js";
+import { hasReceipts } from "./receipts.js";
+
+const HELD_BACK =
+  "Your first pay is held back as a bond, which a false result would forfeit, " +
+  "and you can leave with it once its jobs have ended.";
+
+/** Return the account of a lowercase address. */
+export function fetchAccount(address) {
+  return getJson(`/compute/accounts/${address}`);
+}
+
+/** Ask for all held-back pay to be sent to `payout`, and return the account. */
+export async function withdraw(signer, payout) {
+  const address = signer.address.toLowerCase();
+  // The signature covers the number of earlier withdrawals, so that nobody can replay it.
+  const { gateway, withdrawals } = await fetchAccount(address);
+  const signature = await signer.signMessage({ message: `hydra-leave:${gateway}:${withdrawals}:${payout}` });
+  return postJson("/compute/withdrawals", { signer: address, payout, signature });
+}
+
+export function showAccount(account) {
+  const pending = BigInt(account.pending_wei);
+  const locked = BigInt(account.locked_wei);
+  const bond = BigInt(account.bond_wei);
+  const sending = BigInt(account.sending_wei);
+  const paid = BigInt(account.paid_wei);
+  const held = pending + locked + bond;
+  const amount = (wei) => wei > 0n && tokens(wei, account.currency);
+  showFacts("compute-money", {
+    "Accepted work": account.samples > 0 && sampleCount(account.samples),
+    Earned: amount(held + sending + paid),
+    "Awaiting validators": amount(pending),
+    "Held until jobs end": amount(locked),
+    "Held as a bond": amount(bond),
+    "Being sent": amount(sending),
+    Paid: amount(paid),
+  });
+  showText("compute-standing", standing(account, held));
+
+  const least = BigInt(account.min_payout_wei);
+  const unpaid = held + sending;
+  const isTooSmall = unpaid > 0n && unpaid < least;
+  showText("compute-minimum", isTooSmall ? `The gateway sends no less than ${amount(least)}.` : "");
+  at("compute-leave").hidden = held === 0n || account.leaving || account.banned;
+  at("compute-save").hidden = !hasReceipts();
+}
+
+function standing({ banned, leaving, invited }, held) {
+  if (banned) return "This device returned a false result, so its held-back pay is forfeited.";
+  if (leaving && held > 0n) return "You are leaving: the rest is sent as each job ends, even if you close this page.";
+  if (invited) return "This device is invited, so it normally needs no bond and is paid as each job ends.";
+  return HELD_BACK;
+}

@@ -1,0 +1,115 @@
+// One WebSocket to the gateway: it greets, passes assignments to the engine, and signs and sends the results.
+
+import * as traffic from "../traffic.js";
+import { bytesToHex } from "../vendor/blake3.js";
+import { hexToBytes, sha256 } from "../vendor/viem.js";
+import { readAssignment, resultBody, setSignature } from "./messages.js";
+import { retryable, Watchdog } from "./recovery.js";
+
+/** @import { EngineThread } from "./engine_thread.js" */
+/** @typedef {{offer: any, signer: any, payout: string}} Terms A job, the page's account, and the address to pay. */
+
+const REJECTED = 4000; // a close code after which reconnecting is pointless
+const SILENT_SECONDS = 60; // two missed heartbeats
+const MIN_LINK_SPEED = 50_000; // bytes per second
+
+export class Connection {
+  #terms;
+  #engine;
+  #listener;
+  #socket;
+  /** The text that identifies this connection in all signatures. */
+  #session = "";
+  /** Settles when the latest assignment has been answered. */
+  #answered = Promise.resolve();
+  #outstanding = 0;
+
+  /**
+   * @param {Terms} terms
+   * @param {EngineThread} engine
+   * @param {{onIdle: () => void, onResult: (samples: number) => void}} listener
+   */
+  constructor(terms, engine, listener) {
+    this.#terms = terms;
+    this.#engine = engine;
+    this.#listener = listener;
+  }
+
+  /**
+   * Work until the connection ends, and then reject with the reason.
+   *
+   * @param {AbortSignal} signal
+   */
+  async run(signal) {
+    signal.throwIfAborted();
+    const { job, summary } = this.#terms.offer;
+    const socket = new WebSocket(`${location.origin.replace(/^http/, "ws")}/compute/socket/${job}`);
+    socket.binaryType = "arraybuffer";
+    this.#socket = socket;
+
+    let end;
+    const ended = new Promise((_, reject) => {
+      end = reject;
+    });
+    // A page sees nothing of a message until all of it has arrived, and heartbeats queue behind it.
+    const transferSeconds = (Float32Array.BYTES_PER_ELEMENT * summary.parameters) / MIN_LINK_SPEED;
+    const watchdog = new Watchdog(SILENT_SECONDS + transferSeconds, () => end(retryable("The gateway fell silent.")));
+    socket.onmessage = ({ data }) => {
+      watchdog.restart();
+      this.#receive(data).catch(end);
+    };
+    socket.onclose = ({ code, reason }) => end(code === REJECTED ? new Error(reason) : retryable(reason));
+    signal.addEventListener("abort", end);
+    watchdog.restart();
+    try {
+      await ended;
+    } finally {
+      watchdog.stop();
+      signal.removeEventListener("abort", end);
+      socket.close();
+    }
+  }
+
+  get #isOpen() {
+    return this.#socket.readyState === WebSocket.OPEN;
+  }
+
+  async #receive(message) {
+    if (message instanceof ArrayBuffer) {
+      this.#answered = this.#answer(message, this.#answered);
+      return this.#answered;
+    }
+    // The first text is a nonce, and all others are heartbeats.
+    if (!this.#session) await this.#greet(message);
+    if (this.#isOpen && this.#outstanding === 0) this.#listener.onIdle();
+  }
+
+  async #greet(nonce) {
+    const { offer, signer, payout } = this.#terms;
+    this.#session = `hydra-worker:${offer.gateway}:${offer.job}:${nonce}:${payout}`;
+    const signature = await signer.signMessage({ message: this.#session });
+    this.#socket.send(JSON.stringify({ payout, signature }));
+  }
+
+  /** The engine gets an assignment at once, so that it computes while the previous result is signed and uploaded. */
+  async #answer(assignment, previousAnswer) {
+    const { number, samples } = readAssignment(assignment);
+    traffic.count(assignment.byteLength);
+    this.#outstanding += 1;
+    const result = await this.#engine.compute(assignment);
+    const message = `${this.#session}:${number}:${await digest(resultBody(result))}`;
+    setSignature(result, hexToBytes(await this.#terms.signer.signMessage({ message })));
+    await previousAnswer; // digests can finish out of order
+    this.#outstanding -= 1;
+    if (!this.#isOpen) return;
+    this.#socket.send(result);
+    traffic.count(result.byteLength);
+    this.#listener.onResult(samples);
+  }
+}
+
+/** Return a SHA-256 in hexadecimal. The browser's own is faster, but absent over plain HTTP. */
+async function digest(bytes) {
+  if (!crypto.subtle) return sha256(bytes);
+  return `0x${bytesToHex(new Uint8Array(await crypto.subtle.digest("SHA-256", bytes)))}`;
+}

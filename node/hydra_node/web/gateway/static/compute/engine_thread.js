@@ -1,0 +1,77 @@
+// The page's handle on worker.js. The engine blocks its thread, so the socket stays in the page's.
+
+import * as traffic from "../traffic.js";
+import { retryable, Watchdog } from "./recovery.js";
+
+const STALLED_SECONDS = 120; // enough for one part of a download on the slowest link that a gateway serves
+
+export class EngineThread {
+  #worker;
+  /** The promises of the messages that the worker has yet to answer, oldest first. */
+  #unanswered = [];
+  #failure;
+
+  /** Whether the thread has ended, after which it computes nothing. */
+  get closed() {
+    return Boolean(this.#failure);
+  }
+
+  /**
+   * Start the thread and load a job's model. If that fails or is aborted, the thread is closed.
+   *
+   * @param {object} summary That of the offer.
+   * @param {(loadedBytes: number) => void} onProgress
+   * @param {AbortSignal} signal Has no effect once the model is loaded.
+   */
+  async load(summary, onProgress, signal) {
+    const watchdog = new Watchdog(STALLED_SECONDS, () => this.close(retryable("The download stalled.")));
+    const abort = () => this.close();
+    this.#start(({ loaded, fetched }) => {
+      watchdog.restart();
+      traffic.count(fetched);
+      onProgress(loaded);
+    });
+    watchdog.restart();
+    signal.addEventListener("abort", abort);
+    try {
+      await this.#ask(summary, []);
+    } finally {
+      watchdog.stop();
+      signal.removeEventListener("abort", abort);
+    }
+  }
+
+  /**
+   * Return the unsigned result of an assignment, once all earlier ones are done.
+   *
+   * @param {ArrayBuffer} assignment Moves to the other thread, and is empty afterwards.
+   */
+  compute(assignment) {
+    return this.#ask(assignment, [assignment]);
+  }
+
+  /** End the thread, and reject what it has not answered. */
+  close(failure = new Error("The computation was stopped.")) {
+    this.#failure = failure;
+    this.#worker.onmessage = null; // answers may already be on their way
+    this.#worker.terminate();
+    for (const { reject } of this.#unanswered.splice(0)) reject(failure);
+  }
+
+  #start(onProgress) {
+    this.#worker = new Worker(new URL("./worker.js", import.meta.url), { type: "module" });
+    // The worker reports its own errors, so this one typically means that its script did not arrive.
+    this.#worker.onerror = () => this.close(retryable("The computation could not start."));
+    this.#worker.onmessage = ({ data: { progress, failure, answer } }) => {
+      if (progress) onProgress(progress);
+      else if (failure) this.close(Object.assign(new Error(), failure));
+      else this.#unanswered.shift().resolve(answer);
+    };
+  }
+
+  #ask(message, transfer) {
+    if (this.closed) return Promise.reject(this.#failure);
+    this.#worker.postMessage(message, transfer);
+    return new Promise((resolve, reject) => this.#unanswered.push({ resolve, reject }));
+  }
+}

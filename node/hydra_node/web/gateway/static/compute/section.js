@@ -1,0 +1,190 @@
+// The compute section. Whenever anything changes, `#update` decides anew whether this device should work.
+
+import { moment } from "../display.js";
+import { at, field, reporting, showText } from "../dom.js";
+import { getJson } from "../request.js";
+import * as traffic from "../traffic.js";
+import { pageAccount, payoutAddress } from "../wallet.js";
+import { fetchAccount, showAccount, withdraw } from "./account.js";
+import { sampleCount, size } from "./format.js";
+import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitation.js";
+import { Job, Stage } from "./job.js";
+import { mountNightScreen } from "./night.js";
+import { obstacle, showOffer } from "./offer.js";
+import { hasReceipts, keepReceipt, saveReceipts } from "./receipts.js";
+import { ScreenLock } from "./screen_lock.js";
+
+// These belong to the tab: a reload goes on computing, but a later visit waits for a tap.
+const STARTED = "hydra-computing";
+const SAMPLES = "hydra-samples";
+
+const isStarted = () => sessionStorage.getItem(STARTED) !== null;
+const computedSamples = () => Number(sessionStorage.getItem(SAMPLES));
+
+export class ComputeSection {
+  #screenLock = new ScreenLock();
+  /** @type {Job | undefined} */
+  #job;
+  #battery;
+  #signer;
+  #payout;
+  #offer;
+  #account;
+  /** Why the work stopped or did not start, or "". */
+  #failure = "";
+
+  async mount() {
+    rememberInvitation();
+    mountNightScreen();
+    this.#battery = await findBattery();
+    at("compute-no-battery").hidden = Boolean(this.#battery);
+    field("compute-limit").value = String(traffic.limit());
+    this.#listen();
+    this.#readWallet();
+    this.#poll();
+  }
+
+  get #address() {
+    return this.#signer.address.toLowerCase();
+  }
+
+  #listen() {
+    const leave = reporting("compute-leave-status", () => this.#leave());
+    at("compute-leave").addEventListener("click", leave);
+    at("compute-save").addEventListener("click", saveReceipts);
+    at("compute-button").addEventListener("click", () => (isStarted() ? this.#stop() : this.#start()));
+    at("compute-limit").addEventListener("change", () => {
+      traffic.setLimit(Number(field("compute-limit").value));
+      this.#update();
+    });
+    addEventListener("hashchange", () => {
+      rememberInvitation();
+      this.#update();
+    });
+    addEventListener("hydra-wallet", () => {
+      this.#readWallet();
+      this.#update();
+    });
+    document.addEventListener("visibilitychange", () => this.#update());
+    this.#battery?.addEventListener("chargingchange", () => this.#update());
+  }
+
+  #readWallet() {
+    this.#signer = pageAccount();
+    this.#payout = payoutAddress().toLowerCase();
+  }
+
+  async #poll() {
+    if (!document.hidden) await this.#refresh();
+    setTimeout(() => this.#poll(), traffic.pollDelay());
+    this.#update();
+  }
+
+  async #refresh() {
+    try {
+      this.#offer = await getJson("/compute/offer");
+      showOffer(this.#offer);
+      await this.#setAccount(await fetchAccount(this.#address));
+      showText("compute-error", "");
+    } catch (error) {
+      showText("compute-error", error.message);
+    }
+  }
+
+  async #setAccount(account) {
+    this.#account = account;
+    try {
+      await keepReceipt(account, this.#address);
+    } finally {
+      showAccount(account);
+    }
+  }
+
+  async #start() {
+    this.#failure = "";
+    showText("compute-leave-status", "");
+    try {
+      if (hasInvitation()) await this.#setAccount(await redeemInvitation(this.#address));
+      sessionStorage.setItem(STARTED, "yes");
+    } catch (error) {
+      this.#failure = error.message;
+    }
+    this.#update();
+  }
+
+  #stop(failure = "") {
+    sessionStorage.removeItem(STARTED);
+    this.#failure = failure;
+    this.#update();
+  }
+
+  async #leave() {
+    this.#stop(); // further work would cancel the withdrawal
+    await this.#setAccount(await withdraw(this.#signer, this.#payout));
+    return `Your pay goes to ${payoutAddress()}.`;
+  }
+
+  #update() {
+    const terms = { offer: this.#offer, signer: this.#signer, payout: this.#payout };
+    if (!isStarted() || !this.#job?.hasTerms(terms)) {
+      this.#job?.close();
+      this.#job = undefined;
+    }
+    const isWilling = isStarted() && !this.#pauseReason();
+    if (isWilling && !obstacle(this.#offer)) {
+      this.#job ??= this.#createJob(terms);
+      this.#job.resume();
+    } else {
+      this.#job?.pause();
+    }
+    this.#screenLock.hold(isWilling); // also between jobs, or the phone would sleep through the next one
+    this.#show();
+  }
+
+  #createJob(terms) {
+    return new Job(terms, {
+      onChange: () => this.#update(),
+      onSamples: (count) => sessionStorage.setItem(SAMPLES, String(computedSamples() + count)),
+      onFailure: (error) => this.#stop(`Stopped. ${error.message}`),
+    });
+  }
+
+  #pauseReason() {
+    if (document.hidden) return "Paused while this tab is hidden.";
+    if (this.#battery && !this.#battery.charging) return "Paused on battery. Plug in the charger to go on.";
+    if (!traffic.isAtLimit()) return "";
+    const seconds = (traffic.usage().until - Date.now()) / 1000;
+    return `Paused at your data limit until ${moment(seconds)}. Raise the limit to go on.`;
+  }
+
+  #status() {
+    if (!isStarted()) return this.#failure || obstacle(this.#offer);
+    const hindrance = this.#pauseReason() || obstacle(this.#offer);
+    if (hindrance) return hindrance;
+    const { stage, reason } = this.#job;
+    const isConnected = stage === Stage.WAITING || stage === Stage.COMPUTING;
+    if (isConnected && this.#account?.waiting) return `${Stage.WAITING} ${this.#account.waiting}`;
+    return `${stage} ${reason}`.trim();
+  }
+
+  #show() {
+    // A gateway that only collects data never shows the section.
+    const hasHistory = this.#account?.samples > 0 || this.#account?.invited || hasReceipts();
+    if (this.#offer || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
+    at("compute-invitation").hidden = !hasInvitation();
+    at("compute-night").hidden = !isStarted();
+    at("compute-progress").hidden = this.#job?.stage !== Stage.LOADING;
+    at("compute-progress").setAttribute("value", String(this.#job?.progress ?? 0));
+    showText("compute-button", isStarted() ? "Stop computing" : "Start computing");
+    showText("compute-status", this.#status());
+    showText("compute-usage", `${size(traffic.usage().bytes)} used.`);
+    const samples = computedSamples();
+    showText("compute-totals", samples > 0 ? `${sampleCount(samples)} computed in this tab.` : "");
+  }
+}
+
+/** Return the battery's state, if the browser tells it. Only Chromium does, and not over plain HTTP. */
+function findBattery() {
+  const device = /** @type {Navigator & {getBattery?: () => Promise<any>}} */ (navigator);
+  return device.getBattery?.().catch((error) => console.warn("The battery's state is unavailable:", error));
+}

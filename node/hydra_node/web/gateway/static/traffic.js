@@ -1,0 +1,48 @@
+// The page's traffic and the visitor's limit on it. Both are stored, so that all tabs and visits share them.
+
+const LIMIT = "hydra-data-limit";
+const USAGE = "hydra-data-usage";
+const DEFAULT_LIMIT_BYTES = 2e9;
+const PERIOD_MS = 24 * 3600 * 1000; // from the first byte: a calendar day would give one night the limit twice
+const HEADER_BYTES = 1000; // of a request and its response, which browsers do not measure
+const POLL_MS = 3000;
+const SPARING_POLL_MS = 60_000;
+
+/** Return the bytes that a period may use, which can be Infinity. */
+export function limit() {
+  return Number(localStorage.getItem(LIMIT) ?? DEFAULT_LIMIT_BYTES);
+}
+
+export function setLimit(bytes) {
+  localStorage.setItem(LIMIT, String(bytes));
+}
+
+/** @returns {{bytes: number, until: number}} What the current period has used, and its end as in `Date.now`. */
+export function usage() {
+  const saved = JSON.parse(localStorage.getItem(USAGE));
+  if (saved && Date.now() < saved.until) return saved;
+  return { bytes: 0, until: Date.now() + PERIOD_MS };
+}
+
+export function isAtLimit() {
+  return usage().bytes >= limit();
+}
+
+export function count(moreBytes) {
+  const { bytes, until } = usage();
+  localStorage.setItem(USAGE, JSON.stringify({ bytes: bytes + moreBytes, until }));
+}
+
+/** Count the page's own requests. The browser does not report those of workers, or WebSockets. */
+export function countRequests() {
+  const observer = new PerformanceObserver((list) => {
+    const requests = /** @type {PerformanceResourceTiming[]} */ (list.getEntries());
+    for (const { transferSize = 0 } of requests) count(HEADER_BYTES + transferSize);
+  });
+  observer.observe({ type: "resource", buffered: true });
+}
+
+/** Return the milliseconds to wait before asking the gateway for news again. */
+export function pollDelay() {
+  return isAtLimit() ? SPARING_POLL_MS : POLL_MS;
+}
