@@ -26,9 +26,11 @@ export class EngineThread {
   async load(summary, onProgress, signal) {
     const watchdog = new Watchdog(STALLED_SECONDS, () => this.close(retryable("The download stalled.")));
     const abort = () => this.close();
+    let counted = 0;
     this.#start(({ loaded, fetched }) => {
       watchdog.restart();
-      traffic.count(fetched);
+      traffic.count(fetched - counted);
+      counted = fetched;
       onProgress(loaded);
     });
     watchdog.restart();
