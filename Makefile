@@ -183,7 +183,7 @@ $(OTHERS): | $(PY)
 # --- maintenance ------------------------------------------------------------------------------------------------------
 
 # uv keeps every pin that still fits pyproject.toml. UPGRADE names the packages to move to their newest release.
-generate: ## rebuild the generated files: lock file (UPGRADE=name), contract bindings, web libraries, model and gas tables
+generate: ## rebuild the generated files: lock file (UPGRADE=name), contract bindings, web libraries, WebAssembly, model and gas tables
 	@test -x $(VENV)/bin/uv || $(MAKE) $(DEV)
 	$(VENV)/bin/uv pip compile pyproject.toml --extra dev --extra cluster --extra docs --output-file $(LOCK) \
 		--universal --python-version 3.11 --fork-strategy fewest $(UPGRADE:%=--upgrade-package %) \
@@ -193,6 +193,7 @@ generate: ## rebuild the generated files: lock file (UPGRADE=name), contract bin
 	$(PY) -m scripts.generate_bindings
 	$(PY) -m scripts.model_table
 	$(WITH_NODE) node scripts/vendor.js
+	$(PY) -m scripts.webassembly
 	$(PY) scripts/brownie_home.py
 	HYDRA_GAS_TABLE=write $(BROWNIE_TEST) tests/contracts/test_jobs.py --network hydra-test
 

@@ -1,13 +1,14 @@
-"""Gradients in Chromium against the CPU executor: `python -m benchmarks.browser_speed [--models ...] [--json PATH]`.
+"""Gradients in a browser against the CPU executor: `python -m benchmarks.browser_speed [--models ...] [--json PATH]`.
 
 Both compute the same micro-batch of random samples on one thread, in alternating turns, and must give the same digest.
-Speeds are per CPU second; the browser's includes all of Chromium's processes and decoding the samples. `speed_ratio`
+Speeds are per CPU second; the browser's includes all of its processes and decoding the samples. `speed_ratio`
 is browser over native. The browser runs on the same processor as the executor: no phone is measured.
+`memory` is the peak resident memory of the tab's process, from the download to the last gradient, on Linux.
 """
 
 import argparse
 import contextlib
-import shutil
+import re
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -17,7 +18,7 @@ import numpy as np
 import psutil
 
 from benchmarks.support import result
-from harness.browser_engine import BrowserEngine, browser_engine
+from harness.browser_engine import Brand, BrowserEngine, browser_engine
 from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
@@ -30,22 +31,22 @@ NAMES = ("cnn", *MODELS)
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.browser_speed")
     parser.add_argument("--models", nargs="+", choices=NAMES, default=NAMES)
+    parser.add_argument("--browser", choices=[brand.name.lower() for brand in Brand], default="chromium")
     parser.add_argument("--turns", type=int, default=5, help="timed batches of each contender")
     parser.add_argument("--json", type=Path, help="also write the rows to this file")
     options = parser.parse_args()
     rows: list[result.Row] = []
-    chromium = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-    if chromium is None:
-        print("Chromium is not installed; on Debian: sudo apt-get install -y chromium")
-        result.write(options.json, "browser_speed", rows, absent={"browser": "Chromium is not installed"})
+    brand = Brand[options.browser.upper()]
+    if brand.executable is None:
+        print(brand.absence)
+        result.write(options.json, "browser_speed", rows, absent={"browser": brand.absence})
         return
-    with browser_engine(chromium) as engine:
-        for name in options.models:
-            with tempfile.TemporaryDirectory() as folder:
-                for measured in _measure(engine, _program(name, Path(folder)), options.turns):
-                    rows.append(result.row(name, *measured))
-                    print("{case:8}{contender:9}{metric:16}{median:12.4g} {unit}".format(**rows[-1]), flush=True)
-    result.write(options.json, "browser_speed", rows, ("numba", "playwright"))
+    for name in options.models:
+        with tempfile.TemporaryDirectory() as folder, browser_engine(brand) as engine:
+            for measured in _measure(engine, _program(name, Path(folder)), options.turns):
+                rows.append(result.row(name, *measured))
+                print("{case:12}{contender:9}{metric:16}{median:12.4g} {unit}".format(**rows[-1]), flush=True)
+    result.write(options.json, "browser_speed", rows, ("numba",))
 
 
 def _program(name: str, folder: Path) -> Program:
@@ -56,22 +57,23 @@ def _program(name: str, folder: Path) -> Program:
 
 def _measure(engine: BrowserEngine, program: Program, turns: int) -> Iterator[tuple[str, str, str, list[float]]]:
     download = prepare_download(program)
-    engine.load(download)
+    engine.load(download, cores=1)
     model = FlatModel.of(program)
     manifest = program.manifest
     samples = random_samples(program, manifest.buckets[-1].rows, np.random.default_rng(1), shortest=manifest.max_length)
     (batch,) = program.micro_batches(samples)
     if engine.digest(model.parameters, batch) != result_digest(model.micro_gradient(batch)):
-        raise SystemExit("Chromium and the CPU executor computed different gradients")
+        raise SystemExit("the browser and the CPU executor computed different gradients")
     browser, native = [], []
     for _ in range(turns):
-        browser.append(batch.samples / _seconds(_chromium_seconds, lambda: engine.call("run", 1)))
+        browser.append(batch.samples / _seconds(lambda: _browser_seconds(engine), lambda: engine.call("run", 1)))
         native.append(batch.samples / _seconds(time.process_time, lambda: model.micro_gradient(batch)))
     yield "browser", "speed", "samples/s", browser
     yield "native", "speed", "samples/s", native
     yield "browser", "speed_ratio", "", [ours / theirs for ours, theirs in zip(browser, native, strict=True)]
     yield "browser", "download", "MB", [download.summary.download_bytes / 1e6]
-    yield "browser", "memory", "MB", [_renderer_bytes() / 1e6]
+    if psutil.LINUX:
+        yield "browser", "memory", "MB", [_peak_tab_bytes(engine) / 1e6]
     yield "browser", "memory_estimate", "MB", [download.summary.memory_bytes / 1e6]
 
 
@@ -81,21 +83,22 @@ def _seconds(clock: Callable[[], float], work: Callable[[], object]) -> float:
     return clock() - started
 
 
-def _renderer_bytes() -> int:
-    """Return the resident memory of Chromium's largest process, which is the page's."""
-    sizes = [0]
-    for process in psutil.Process().children(recursive=True):
-        with contextlib.suppress(psutil.NoSuchProcess):
-            if "chrom" in process.name():
-                sizes.append(process.memory_info().rss)
-    return max(sizes)
+def _peak_tab_bytes(engine: BrowserEngine) -> int:
+    """Return the peak of the largest of the browser's child processes, which is the page's."""
+    _, *children = engine.processes()
+    kibibytes = []
+    for process in children:
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            status = Path(f"/proc/{process.pid}/status").read_text(encoding="utf-8")
+            kibibytes += re.findall(r"VmHWM:\s*(\d+)", status)
+    return 1024 * max(map(int, kibibytes))
 
 
-def _chromium_seconds() -> float:
+def _browser_seconds(engine: BrowserEngine) -> float:
     total = 0.0
-    for process in psutil.Process().children(recursive=True):
+    for process in engine.processes():
         with contextlib.suppress(psutil.NoSuchProcess):
-            total += sum(process.cpu_times()[:4]) if "chrom" in process.name() else 0
+            total += sum(process.cpu_times()[:4])
     return total
 
 

@@ -1,4 +1,4 @@
-"""Programs as `job create` traces them, with random samples, for comparing a browser with the CPU executor."""
+"""Programs as `job create --browsers` plans them, with random samples, to compare a browser with the CPU executor."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,13 +9,16 @@ from torch import nn
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.program import Program, load_program
+from hydra_node.compute.engine.tab_memory import PHONE_BYTES
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.roles.sponsor import base_model, networks
 from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss
-from hydra_node.roles.sponsor.packaging import package
+from hydra_node.roles.sponsor.memory_plan import Budget
+from hydra_node.roles.sponsor.packaging import trace
 from hydra_node.roles.sponsor.recipe import SmallModel, Task, TransformersRecipe
 from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
 from hydra_node.roles.sponsor.tasks.labeling import TextClassification
@@ -34,9 +37,11 @@ class Pretrained(NamedTuple):
     micro_batch: int
 
 
+_MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 MODELS = {
-    "minilm": Pretrained("sentence-transformers/all-MiniLM-L6-v2", TransformersRecipe(Task.TEXT_CLASSIFICATION), 32, 4),
-    "smollm2": Pretrained("HuggingFaceTB/SmolLM2-135M-Instruct", TransformersRecipe(Task.CAUSAL_LM, lora=8), 32, 2),
+    "minilm": Pretrained(_MINILM, TransformersRecipe(Task.TEXT_CLASSIFICATION, lora=8), 64, 8),
+    "minilm-full": Pretrained(_MINILM, TransformersRecipe(Task.TEXT_CLASSIFICATION), 32, 4),
+    "smollm2": Pretrained("HuggingFaceTB/SmolLM2-135M-Instruct", TransformersRecipe(Task.CAUSAL_LM, lora=8), 256, 1),
     "resnet": Pretrained("microsoft/resnet-50", TransformersRecipe(Task.IMAGE_CLASSIFICATION), 224, 1),
 }
 
@@ -94,7 +99,8 @@ def random_samples(program: Program, count: int, random: np.random.Generator, *,
 def _program(
     folder: Path, module: nn.Module, loss: Loss, feeds: Sequence[Feed], *, micro_batch: int, buckets: Sequence[int]
 ) -> Program:
-    counts = package(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
+    traced = trace(module, loss, feeds, [Bucket.of(length, micro_batch) for length in buckets])
+    counts = traced.write(folder, traced.fastest_plan(Budget(tab_bytes=PHONE_BYTES)))
     spec = make(
         dataset="random",
         program="local",

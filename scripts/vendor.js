@@ -1,5 +1,5 @@
-// Bundles the web pages' libraries with their licenses, and assembles the gateway's matrix product.
-// The output depends only on this file, matmul.wat and package-lock.json.
+// Bundles the web pages' libraries with their licenses.
+// The output depends only on this file and package-lock.json.
 //
 //     node scripts/vendor.js      write node/hydra_node/web/PAGE/static/vendor
 //     node scripts/vendor.js DIR  write DIR/PAGE/static/vendor instead
@@ -9,7 +9,6 @@
 const fs = require("node:fs");
 const path = require("node:path");
 const esbuild = require("esbuild");
-const loadWabt = require("wabt");
 
 const ROOT = path.resolve(__dirname, "..");
 const OUT = process.argv[2] ?? path.join(ROOT, "node/hydra_node/web");
@@ -64,13 +63,5 @@ function vendor(page, bundles) {
   fs.writeFileSync(path.join(out, "LICENSES.txt"), notices.join(`\n${"-".repeat(80)}\n\n`));
 }
 
-async function assemble(source, target) {
-  const wabt = await loadWabt();
-  const module = wabt.parseWat(source, fs.readFileSync(path.join(ROOT, "node/hydra_node/web", source), "utf8"));
-  module.validate();
-  fs.writeFileSync(path.join(OUT, target), module.toBinary({}).buffer);
-}
-
 vendor("dashboard", DASHBOARD);
 vendor("gateway", GATEWAY);
-assemble("gateway/static/exact/matmul.wat", "gateway/static/vendor/matmul.wasm");

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import json
 import os
-import shutil
 import subprocess
 import sys
 import threading
@@ -17,6 +16,7 @@ from typing import Any, TypeVar
 import pytest
 from playwright.sync_api import Page
 
+from harness.browser_engine import Brand
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.wallet.keystore import Wallet
@@ -29,7 +29,6 @@ from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.paths import ROOT
 from tests.support.validator.validators import OFFER, PASSWORD, TERMS, World, digits_files, quiet
 
-CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]
 SCREENSHOTS = ROOT / "build" / "screenshots"
 AXE = ROOT / "node_modules" / "axe-core" / "axe.min.js"
@@ -144,11 +143,12 @@ def dashboard(world: World, bootstrap: str, *, home: str = "visitor") -> Iterato
                 process.kill()
 
 
-def require_browser() -> str:
-    """Return the path of Chromium, or skip the test if it is not installed."""
-    if CHROMIUM is None:
-        pytest.skip("Chromium is not installed; on Debian: sudo apt-get install -y chromium")
-    return CHROMIUM
+def require_browser(brand: Brand = Brand.CHROMIUM) -> str:
+    """Return the path of a browser, or skip the test if it is not installed."""
+    executable = brand.executable
+    if executable is None:
+        pytest.skip(brand.absence)
+    return executable
 
 
 def accessibility_issues(page: Page) -> list[str]:

@@ -1,16 +1,14 @@
 """Every executor gives the reference's bits on any valid graph, or a sponsor could get an honest trainer slashed."""
 
-import base64
-import json
-
 import pytest
 from blake3 import blake3
 
-from harness.browser_engine import browser_engine
+from harness.browser_engine import Brand, browser_engine
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.compute.exact.weights import widen
+from hydra_node.web.gateway.download import Check, prepare_download
+from tests.support import browser_job
 from tests.support.browser import require_browser
 from tests.support.exact.random_graphs import random_graph
 from tests.support.seeds import SEED
@@ -18,18 +16,6 @@ from tests.support.seeds import SEED
 pytestmark = pytest.mark.slow
 GRAPHS = 1000
 SEEDS = range(SEED * GRAPHS, (SEED + 1) * GRAPHS)
-RUN_IN_BROWSER = """async (text) => {
-  const { ARRAYS, Interpreter } = await import("/static/exact/interpreter.js");
-  const { selfTest } = await import("/static/exact/self_test.js");
-  window.wasm ??= await (await fetch("/static/vendor/matmul.wasm")).arrayBuffer();
-  const vector = JSON.parse(text);
-  const frozen = new Map();
-  for (const [name, dtype] of Object.entries(vector.frozen)) {
-    const bytes = Uint8Array.from(atob(vector.inputs[name]), (character) => character.charCodeAt(0));
-    frozen.set(name, new ARRAYS[dtype](bytes.buffer));
-  }
-  selfTest(await Interpreter.create(window.wasm, frozen), [vector]);
-}"""
 
 
 def digests(seed, device, threads=1):
@@ -53,16 +39,18 @@ def test_the_fused_kernels_agree(expected, monkeypatch, threads):
     assert [seed for seed in SEEDS if digests(seed, "cpu", threads) != expected[seed]] == []
 
 
-def test_the_browser_agrees(expected):
-    with browser_engine(require_browser()) as engine:
-        for seed in SEEDS:
-            graph, changing, frozen = random_graph(seed)
-            frozen = {name: widen(weight) for name, weight in frozen.items()}
-            vector = {
-                "name": f"random_graph({seed})",
-                "graph": json.loads(graph.to_bytes()),
-                "inputs": {name: base64.b64encode(array).decode() for name, array in (changing | frozen).items()},
-                "frozen": {name: array.dtype.name for name, array in frozen.items()},
-                "digests": expected[seed],
-            }
-            engine.page.evaluate(RUN_IN_BROWSER, json.dumps(vector))
+@pytest.fixture(scope="module")
+def download(expected):
+    """A job that has the graphs as its self-test. Each runs in the memory that the previous ones have left behind."""
+    checks = (Check(f"seed {seed}", *random_graph(seed), expected[seed], cache_weights=seed % 2 == 0) for seed in SEEDS)
+    return prepare_download(browser_job.program(), checks)
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("brand", Brand)
+def test_browsers_agree(download, brand):
+    require_browser(brand)
+    with browser_engine(brand) as engine:
+        for threads in (1, 2):
+            engine.load(download, cores=threads)
+            assert engine.call("threads") == threads

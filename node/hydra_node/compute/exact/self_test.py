@@ -15,7 +15,7 @@ from blake3 import blake3
 
 from hydra_node.compute.exact.execution import CPU, executor
 from hydra_node.compute.exact.graph import Array, Graph
-from hydra_node.compute.exact.weights import Encoding, encode
+from hydra_node.compute.exact.weights import Encoding, Frozen, encode
 from hydra_node.errors import HydraError
 
 
@@ -40,6 +40,16 @@ class KnownResult(msgspec.Struct, omit_defaults=True):
     digests: dict[str, str]
     encodings: dict[str, Encoding] = {}
 
+    def decode(self) -> tuple[Graph, dict[str, Array], dict[str, Frozen]]:
+        """Return the graph, all of its inputs, and the compact weights that replace some of them."""
+        graph = Graph.from_bytes(bytes(self.graph))
+        inputs = {
+            name: np.frombuffer(base64.b64decode(self.inputs[name]), dtype.value).reshape(shape)
+            for name, (dtype, shape) in graph.inputs.items()
+        }
+        frozen = {name: encode(inputs[name], encoding) for name, encoding in self.encodings.items()}
+        return graph, inputs, frozen
+
 
 def digest(array: Array) -> str:
     """Return the BLAKE3 hash of an array's bytes, in hexadecimal."""
@@ -61,12 +71,7 @@ def check(device: str = CPU) -> None:
         DeviceError: An OpenCL device fails.
     """
     for vector in vectors():
-        graph = Graph.from_bytes(bytes(vector.graph))
-        inputs = {
-            name: np.frombuffer(base64.b64decode(vector.inputs[name]), dtype.value).reshape(shape)
-            for name, (dtype, shape) in graph.inputs.items()
-        }
-        frozen = {name: encode(inputs[name], encoding) for name, encoding in vector.encodings.items()}
+        graph, inputs, frozen = vector.decode()
         for name, output in executor(frozen, device).run(graph, inputs).items():
             if digest(output) != vector.digests[name]:
                 raise SelfTestError(

@@ -5,6 +5,8 @@ Three things save memory, each at a price:
 1. Not caching the quantized form of frozen weights costs time in every micro-batch.
 2. Recomputing activations costs up to one more forward pass, in those buckets that need it.
 3. Storing frozen weights in 8 bits costs precision, so it comes last. The other two change no bit of a result.
+
+A job for browsers also recomputes as far as a phone's tab requires. Browsers decide about caching for themselves.
 """
 
 import math
@@ -14,6 +16,7 @@ from typing import NamedTuple
 
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE, USABLE_SHARE
 from hydra_node.compute.engine import frozen as frozen_files
+from hydra_node.compute.engine import tab_memory
 from hydra_node.compute.engine.profiler import LOCAL_VECTORS, TRAINER_VECTORS, executor_bytes, vector_bytes
 from hydra_node.compute.engine.program import Graphs
 from hydra_node.compute.exact.fused import planner
@@ -37,12 +40,14 @@ class Budget:
         batch_bytes: What the samples of one step take of that.
         frequencies: How often each bucket is used, in any unit. Default: equally often.
         ceiling_bytes: The most `machine_bytes` that the network allows.
+        tab_bytes: What a browser's tab should not exceed. This may cost time, but never precision.
     """
 
     machine_bytes: float = math.inf
     batch_bytes: int = 0
     frequencies: Mapping[int, float] = field(default_factory=dict)
     ceiling_bytes: float = math.inf
+    tab_bytes: float = math.inf
 
 
 class MemoryPlan(NamedTuple):
@@ -98,10 +103,11 @@ class MemoryPlanner:
         least_bytes = []
         for lossless in (True, False):
             encodings = self._encodings(lossless)
-            fitting = list(self._fitting(encodings, comfortable))
+            required = self._recomputed_for_tab(encodings, budget.tab_bytes)
+            fitting = list(self._fitting(encodings, required, comfortable))
             if fitting:
                 return min(fitting, key=lambda plan: self._operations(plan, budget.frequencies))
-            smallest = self._smallest(encodings)
+            smallest = self._smallest(encodings, required)
             if smallest.nbytes <= available:
                 return smallest
             least_bytes.append(fixed_bytes + smallest.nbytes)
@@ -109,10 +115,10 @@ class MemoryPlanner:
 
     def smallest(self, *, lossless: bool) -> MemoryPlan:
         """Return the plan that takes the least memory, either without changing a weight or with weights of 8 bits."""
-        return self._smallest(self._encodings(lossless))
+        return self._smallest(self._encodings(lossless), frozenset())
 
-    def _smallest(self, encodings: Mapping[str, Encoding]) -> MemoryPlan:
-        *_, last = self._plans(encodings, cache_weights=False)
+    def _smallest(self, encodings: Mapping[str, Encoding], required: frozenset[int]) -> MemoryPlan:
+        *_, last = self._plans(encodings, required, cache_weights=False)
         return last
 
     def _encodings(self, lossless: bool) -> dict[str, Encoding]:
@@ -128,26 +134,31 @@ class MemoryPlanner:
                 encodings[name] = lossless_encoding(weight) if lossless else Encoding.INT8
         return encodings
 
-    def _fitting(self, encodings: Mapping[str, Encoding], available: float) -> Iterator[MemoryPlan]:
+    def _fitting(
+        self, encodings: Mapping[str, Encoding], required: frozenset[int], available: float
+    ) -> Iterator[MemoryPlan]:
         """Yield the plans that fit with the least recomputation, with and without cached weights."""
         for cache_weights in (True, False):
-            plan = next((each for each in self._plans(encodings, cache_weights) if each.nbytes <= available), None)
+            plans = self._plans(encodings, required, cache_weights)
+            plan = next((each for each in plans if each.nbytes <= available), None)
             if plan is not None:
                 yield plan
-                if not plan.recomputed:
+                if plan.recomputed == required:
                     return  # nothing that follows is faster
 
-    def _plans(self, encodings: Mapping[str, Encoding], cache_weights: bool) -> Iterator[MemoryPlan]:
-        """Yield ever smaller plans, in which ever more buckets recompute, from the one that takes the most memory."""
+    def _plans(
+        self, encodings: Mapping[str, Encoding], required: frozenset[int], cache_weights: bool
+    ) -> Iterator[MemoryPlan]:
+        """Yield ever smaller plans, in which the `required` buckets and ever more others recompute, largest first."""
 
         def memory(graphs: Mapping[int, Graphs]) -> int:
             return executor_bytes([graph for pair in graphs.values() for graph in pair], encodings, cache_weights)
 
         stored_bytes = frozen_files.stream_bytes(frozen_files.describe(self._frozen, encodings))
-        plan = MemoryPlan(self._graphs, frozenset(), encodings, cache_weights, stored_bytes + memory(self._graphs))
+        graphs = {**self._graphs, **{bucket: self._with_recomputation(bucket) for bucket in required}}
+        recomputed = required
+        plan = MemoryPlan(graphs, recomputed, encodings, cache_weights, stored_bytes + memory(graphs))
         yield plan
-        graphs = dict(self._graphs)
-        recomputed: frozenset[int] = frozenset()
         for bucket in sorted(graphs, key=lambda bucket: -memory({bucket: self._graphs[bucket]})):
             graphs = graphs | {bucket: self._with_recomputation(bucket)}
             recomputed |= {bucket}
@@ -155,6 +166,25 @@ class MemoryPlanner:
             if nbytes < plan.nbytes:
                 plan = MemoryPlan(graphs, recomputed, encodings, cache_weights, nbytes)
                 yield plan
+
+    def _recomputed_for_tab(self, encodings: Mapping[str, Encoding], limit: float) -> frozenset[int]:
+        """Return the fewest buckets that must recompute for a tab to take `limit` bytes, or as few as it can."""
+        if limit == math.inf:
+            return frozenset()
+
+        def memory(*graphs: Graph) -> int:
+            return tab_memory.tab_bytes(graphs, encodings, cache_weights=False)
+
+        gradients = {bucket: pair.gradient for bucket, pair in self._graphs.items()}
+        recomputed: frozenset[int] = frozenset()
+        sizes = {recomputed: memory(*gradients.values())}
+        for bucket in sorted(gradients, key=lambda bucket: -memory(gradients[bucket])):
+            if sizes[recomputed] <= limit:
+                break
+            gradients[bucket] = self._with_recomputation(bucket).gradient
+            recomputed |= {bucket}
+            sizes[recomputed] = memory(*gradients.values())
+        return min(sizes, key=lambda buckets: sizes[buckets])
 
     def _with_recomputation(self, bucket: int) -> Graphs:
         if bucket not in self._recomputing:

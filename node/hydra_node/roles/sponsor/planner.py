@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, Bucket, sample_bytes
 from hydra_node.compute.engine.model import FlatModel, first_gradient
-from hydra_node.compute.engine.program import Counts, load_program
+from hydra_node.compute.engine.program import Counts, Program, load_program
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
@@ -121,7 +121,8 @@ def store(
     has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
     if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
         limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
-        note(f"to fit a machine with {options.memory:g} GB ({limit}), trainers {' and '.join(slowdowns)}")
+        phone = " and a phone's browser" if options.browsers else ""
+        note(f"to fit a machine with {options.memory:g} GB ({limit}){phone}, trainers {' and '.join(slowdowns)}")
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         for file_name, content in drafted.files.items():
             (folder / file_name).write_bytes(content)
@@ -129,6 +130,8 @@ def store(
         counts = traced.write(folder, plan, drafted.targets_per_sample)
         spec = _first_spec(drafted, counts)
         program = load_program(spec, folder.iterdir())
+        if options.browsers:
+            _check_tab(program, note)
         train, _ = open_samples(ipfs, program).split(spec)
         with _naming_the_architecture(drafted):
             check = check_gradient(drafted, program, train)
@@ -184,9 +187,16 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
 def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:
     samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
     batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
-    if not drafted.lengths:
-        return Budget(options.memory * 1e9, batch_bytes)
-    return Budget(options.memory * 1e9, batch_bytes, buckets.frequencies(shapes, drafted.lengths, share))
+    tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
+    frequencies = buckets.frequencies(shapes, drafted.lengths, share) if drafted.lengths else {}
+    return Budget(options.memory * 1e9, batch_bytes, frequencies, tab_bytes=tab_bytes)
+
+
+def _check_tab(program: Program, note: Note) -> None:
+    """Tell the sponsor if a job for browsers excludes phones. Raises UnsupportedModelError if no browser fits it."""
+    needed = tab_memory.plan_tab(program).nbytes
+    if needed > tab_memory.PHONE_BYTES:
+        note(f"a browser needs about {needed / 1e9:.2f} GB for this job, which excludes phones with little memory")
 
 
 def _first_spec(drafted: Draft, counts: Counts) -> TrainingSpec:

@@ -3,13 +3,14 @@
 import numpy as np
 from numpy.typing import NDArray
 
+from hydra_node.compute.engine import tab_memory
 from hydra_node.protocol.jobs.sandboxed import opened_program, using_the_disk
 from hydra_node.web.gateway import download
 
 
 def check_fits() -> None:
     """Raise UnsupportedModelError if no browser would have the memory for the job."""
-    download.check_fits(opened_program())
+    tab_memory.plan_tab(opened_program())
 
 
 def prepare_download() -> tuple[download.DownloadSummary, dict[str, NDArray[np.uint8]]]:

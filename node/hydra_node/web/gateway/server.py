@@ -12,13 +12,16 @@ from hydra_node.errors import HydraError
 from hydra_node.web.server import WebServer
 
 STATIC = Path(__file__).parent / "static"
-_HEADERS = {
+HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; worker-src 'self'; style-src 'self'; "
         "manifest-src 'self'; "
         "img-src 'self' data: blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     ),
     "Cache-Control": "no-cache",
+    # Only a page that is isolated from other sites may share memory between threads, and so use several cores.
+    "Cross-Origin-Opener-Policy": "same-origin",
+    "Cross-Origin-Embedder-Policy": "require-corp",
 }
 
 
@@ -28,7 +31,7 @@ class Gateway(WebServer):
     def __init__(
         self, routes: Iterable[web.AbstractRouteDef] = (), *, public_url: str = "", behind_proxy: bool = False
     ) -> None:
-        super().__init__(STATIC, _HEADERS, routes, public_url=public_url, behind_proxy=behind_proxy)
+        super().__init__(STATIC, HEADERS, routes, public_url=public_url, behind_proxy=behind_proxy)
 
 
 def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:

@@ -10,7 +10,7 @@ import transformers
 
 from harness.browser_jobs import random_samples
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.engine import frozen, profiler
+from hydra_node.compute.engine import frozen, profiler, tab_memory
 from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import load_program
@@ -94,6 +94,20 @@ def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
                 expected.vector.tobytes(),
                 expected.trace.tobytes(),
             )
+
+
+def test_a_small_tab_costs_recomputation_but_neither_precision_nor_the_trainers_cache():
+    def tab_bytes(plan):
+        gradients = [pair.gradient for pair in plan.graphs.values()]
+        return tab_memory.tab_bytes(gradients, plan.encodings, cache_weights=False)
+
+    fastest = traced().fastest_plan(Budget())
+    enough = tab_bytes(fastest)
+    assert not traced().fastest_plan(Budget(tab_bytes=enough)).recomputed
+    for limit in (enough - 1, 0):
+        plan = traced().fastest_plan(Budget(tab_bytes=limit))
+        assert tab_bytes(plan) < enough
+        assert (plan.recomputed, plan.cache_weights, plan.encodings) == ({64}, True, fastest.encodings)
 
 
 def refusal(budget):

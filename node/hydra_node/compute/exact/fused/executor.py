@@ -7,16 +7,7 @@ import numpy as np
 
 from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
 from hydra_node.compute.exact.fused import machine, planner, words
-from hydra_node.compute.exact.fused.instructions import (
-    ENCODINGS,
-    REGISTERS,
-    VECTOR_BYTES,
-    Elements,
-    Pack,
-    Place,
-    Storage,
-    pieces,
-)
+from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen, codes_and_scales, compact_encodings, encoding_of, widen
@@ -75,10 +66,7 @@ def _parts(plan: planner.ExecutionPlan, count: int) -> Iterator[Array]:
 
 def _pack(slot: PackedWeight, weight: Frozen) -> Array:
     packed = _allocate(slot.nbytes)
-    storage = Storage(ENCODINGS.index(encoding_of(weight)), scales=1)
-    matrix = Elements(Place(0, 4 * slot.view.offset), slot.view, storage)
-    code = words.encode(Pack(matrix, Place(2, 0)))
-    _run(np.array(code, np.int64), 1, [*codes_and_scales(weight), packed], threads=1)
+    _run(slot.code(encoding_of(weight)), 1, [*codes_and_scales(weight), packed], threads=1)
     return packed
 
 
@@ -96,7 +84,7 @@ def _run(code: Array, instructions: int, buffers: Sequence[Array], threads: int)
         # Each thread refers to `buffers` itself, so that they outlive it even if the caller is interrupted.
         slots = np.array([buffer.ctypes.data for buffer in buffers], np.int64)
         scratch = _allocate(words.SCRATCH_BYTES)
-        machine.run(code, slots, counters, scratch.ctypes.data, np.zeros((REGISTERS, 2), np.int64))
+        machine.run(code, slots, counters.ctypes.data, scratch.ctypes.data, np.zeros((REGISTERS, 2), np.int64))
 
     helpers = [threading.Thread(target=take_part, name="exact") for _ in range(threads - 1)]
     for helper in helpers:

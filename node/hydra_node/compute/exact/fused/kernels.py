@@ -13,6 +13,7 @@ from hydra_node.compute.exact.fused.functions import (
     evaluate,
     from_bfloat16,
     from_float16,
+    from_int8,
     gain_of,
     maximum,
     minimum,
@@ -36,6 +37,7 @@ from hydra_node.compute.exact.fused.simd import (
     FOUR_INTS,
     INTS,
     SHORTS,
+    WEBASSEMBLY,
     Register,
     Variable,
     dot_pairs,
@@ -43,6 +45,7 @@ from hydra_node.compute.exact.fused.simd import (
     kernel,
     loop,
     switch,
+    target_has,
 )
 from hydra_node.compute.exact.graph import DType, Operator
 from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
@@ -50,7 +53,6 @@ from hydra_node.compute.exact.weights import SCALE_BLOCK, Encoding
 _TYPES = {DType.FLOAT: FLOATS, DType.INT: INTS}
 _COMPACT = [index for index in range(len(ENCODINGS)) if index != PLAIN]
 _SCALE_SHIFT = int(math.log2(SCALE_BLOCK))
-_TILE_ROWS = 4  # their sums fill half of the registers of AVX2
 
 
 def _evaluate(opcode: int, addresses: Sequence[Register], position: Register) -> Register:
@@ -113,7 +115,7 @@ def _widen(encoding: Encoding, codes: Register, scales: Register, first: Registe
     first_scale = (scales + (first >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
     last_scale = (scales + ((first + (lanes - 1)) >> _SCALE_SHIFT) * 4).load_repeated(FLOATS)
     positions = (first & (SCALE_BLOCK - 1)).broadcast() + first.constant(list(range(LANES)), INTS)
-    return numbers.to_float() * (positions < SCALE_BLOCK).select(first_scale, last_scale)
+    return from_int8(numbers) * (positions < SCALE_BLOCK).select(first_scale, last_scale)
 
 
 @kernel
@@ -191,19 +193,21 @@ def multiply_panels(tile: Register, left: Register, right: Register, rows: Regis
     with loop(rows.constant(LANES)) as row:
         (tile + row * VECTOR_BYTES).store(tile.constant(0, FLOATS))
     block_pairs = c.BLOCK // 2
+    # The sums of these rows fill half of the 16 registers of x86, of which WebAssembly uses 128 bits and AVX2 256.
+    tile_rows = 2 if target_has(WEBASSEMBLY) else 4
     with loop((pairs + (block_pairs - 1)) >> int(math.log2(block_pairs))) as block:
         count = minimum(pairs - block * block_pairs, block_pairs)
         right_block = right + block * PACKED_BLOCK_BYTES
-        with loop((rows + (_TILE_ROWS - 1)) >> int(math.log2(_TILE_ROWS))) as group:
-            left_block = left + block * PACKED_BLOCK_BYTES + group * (4 * _TILE_ROWS)
-            dots = [Variable(tile.constant(0, INTS)) for _ in range(_TILE_ROWS)]
+        with loop((rows + (tile_rows - 1)) >> int(math.log2(tile_rows))) as group:
+            left_block = left + block * PACKED_BLOCK_BYTES + group * (4 * tile_rows)
+            dots = [Variable(tile.constant(0, INTS)) for _ in range(tile_rows)]
             with loop(count + 1, start=1) as pair:
                 columns = (right_block + pair * VECTOR_BYTES).load(INTS)
                 for offset, dot in enumerate(dots):
                     factor = (left_block + pair * VECTOR_BYTES + 4 * offset).load_repeated(INTS)
                     dot.set(dot.get() + dot_pairs(factor, columns))
             for offset, dot in enumerate(dots):
-                total = tile + (group * _TILE_ROWS + offset) * VECTOR_BYTES
+                total = tile + (group * tile_rows + offset) * VECTOR_BYTES
                 left_scale = (left_block + 4 * offset).load_repeated(FLOATS)
                 term = dot.get().to_float() * left_scale * right_block.load(FLOATS)
                 total.store(total.load(FLOATS) + term)

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 import numba
-import numpy as np
 from blake3 import blake3
 from numpy.typing import NDArray
 
@@ -29,6 +28,11 @@ def _compiled(function: _Function) -> _Function:
     """Compile a function that only other compiled functions call, and that allocates nothing."""
     options = {"error_model": "numpy", "_nrt": False, "no_cpython_wrapper": True, "no_cfunc_wrapper": True}
     return cast(_Function, numba.njit(**options)(function))
+
+
+def _inlined(function: _Function) -> _Function:
+    """Compile a function only as a part of its caller. Otherwise, all that it calls would be optimized once more."""
+    return cast(_Function, numba.njit(inline="always")(function))
 
 
 @_compiled
@@ -292,42 +296,49 @@ def _work(kind: int, words: Words, slots: Words, unit: int, scratch: int, regist
         _scatter_add(words, slots, unit, scratch)
 
 
-def _entry_point() -> Callable[[Words, Words, Words, int, Words], None]:
+@_inlined
+def take_part(code: Words, slots: Words, counters: int, scratch: int, registers: Words) -> None:
+    """Take part in running `code`. Any number of threads may call this with the same first three arguments.
+
+    Args:
+        code: The instructions.
+        slots: The address of each slot.
+        counters: The address of two int64 zeros for each instruction, which count its claimed and its finished units.
+        scratch: The address of this thread's SCRATCH_BYTES.
+        registers: This thread's table of the shape (REGISTERS, 2).
+    """
+    at = 0
+    claimed = counters
+    while at < len(code):
+        length, kind, units, grain = code[at], code[at + 1], code[at + 2], code[at + 3]
+        finished = claimed + 8
+        first = fetch_and_add(claimed, grain)
+        while first < units:
+            end = min(units, first + grain)
+            for unit in range(first, end):
+                _work(kind, code[at + HEADER : at + length], slots, unit, scratch, registers)
+            fetch_and_add(finished, end - first)
+            first = fetch_and_add(claimed, grain)
+        spins = 0
+        while read_atomically(finished) < units:
+            spins += 1
+            if spins > _SPINS:
+                yield_processor(0)
+        at += length
+        claimed += 16
+
+
+def _entry_point() -> Callable[[Words, Words, int, int, Words], None]:
     # Numba renews its cache when this file or a captured value changes, but not when the kernels do.
     folder = Path(__file__).parent
     definitions = [folder.parent / name for name in ("constants.py", "graph.py", "weights.py")]
     sources = [*sorted(folder.glob("*.py")), *definitions]
     version = blake3(b"".join(source.read_bytes() for source in sources)).hexdigest()
 
-    def run(code: Words, slots: Words, counters: Words, scratch: int, registers: Words) -> None:
-        """Take part in running `code`. Any number of threads may call this with the same first three arguments.
-
-        Args:
-            code: The instructions.
-            slots: The address of each slot.
-            counters: Two zeros for each instruction, which count its claimed and its finished units.
-            scratch: The address of this thread's SCRATCH_BYTES.
-            registers: This thread's table of the shape (REGISTERS, 2).
-        """
-        at = 0
-        claimed = np.int64(counters.ctypes.data)
-        while at < len(code) and len(version):  # `version` is read only so that it is captured
-            length, kind, units, grain = code[at], code[at + 1], code[at + 2], code[at + 3]
-            finished = claimed + 8
-            first = fetch_and_add(claimed, grain)
-            while first < units:
-                end = min(units, first + grain)
-                for unit in range(first, end):
-                    _work(kind, code[at + HEADER : at + length], slots, unit, scratch, registers)
-                fetch_and_add(finished, end - first)
-                first = fetch_and_add(claimed, grain)
-            spins = 0
-            while read_atomically(finished) < units:
-                spins += 1
-                if spins > _SPINS:
-                    yield_processor(0)
-            at += length
-            claimed += 16
+    def run(code: Words, slots: Words, counters: int, scratch: int, registers: Words) -> None:
+        """Call `take_part` from Python."""
+        if len(version):  # `version` is read only so that it is captured
+            take_part(code, slots, counters, scratch, registers)
 
     return cast(Callable[..., None], numba.njit(nogil=True, cache=True, error_model="numpy")(run))
 

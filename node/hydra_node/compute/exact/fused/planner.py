@@ -86,6 +86,12 @@ class PackedWeight:
         """The size of the slot."""
         return packed_bytes(self.view)
 
+    def code(self, encoding: Encoding) -> Array:
+        """Return the one instruction that fills the slot. Its own slots are the codes, the scales and the result."""
+        storage = Storage(ENCODINGS.index(encoding), scales=1)
+        matrix = Elements(Place(0, 4 * self.view.offset), self.view, storage)
+        return np.array(words.encode(Pack(matrix, Place(2, 0))), np.int64)
+
 
 @dataclass(frozen=True)
 class WidenedWeight:

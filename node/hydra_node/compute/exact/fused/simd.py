@@ -32,14 +32,18 @@ SHORTS = ir.VectorType(ir.IntType(16), LANES)
 BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
 
+WEBASSEMBLY = "+simd128"
+"""The feature by which `target_has` recognizes the build for browsers."""
+
 _ARITHMETIC = {"+": "add", "-": "sub", "*": "mul", "/": "div"}
 _BITWISE = {"&": "and_", "|": "or_", "^": "xor", "<<": "shl", ">>": "ashr"}
 
-# x86 has an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
+# x86 and WebAssembly have an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
 _PAIR_INSTRUCTIONS = (
     ("+avx512bw", "llvm.x86.avx512.pmaddw.d.512", 16),
     ("+avx2", "llvm.x86.avx2.pmadd.wd", 8),
     ("+sse2", "llvm.x86.sse2.pmadd.wd", 4),
+    (WEBASSEMBLY, "llvm.wasm.dot", 4),
 )
 
 
@@ -190,11 +194,16 @@ def join(parts: Sequence[Register]) -> Register:
     return left.shuffle(right, range(2 * left.value.type.count))
 
 
+def target_has(feature: str) -> bool:
+    """Return whether the processor for which Numba compiles has a feature, such as "+avx2"."""
+    _, _, features = cpu_target.target_context.codegen().magic_tuple()
+    return feature in features.split(",")
+
+
 def dot_pairs(left: Register, right: Register) -> Register:
     """Read each lane as two int16, multiply them pairwise, and add the two products."""
-    features = cpu_target.target_context.codegen().magic_tuple()[2].split(",")
     for feature, name, width in _PAIR_INSTRUCTIONS:
-        if feature in features:
+        if target_has(feature):
             shorts = ir.VectorType(ir.IntType(16), 2 * width)
             parts = []
             for first in range(0, LANES, width):
@@ -237,7 +246,8 @@ def _read_atomically(address: Register) -> Register:
 
 
 def _yield_processor(_unused: Register) -> None:
-    _unused._call("SwitchToThread" if sys.platform == "win32" else "sched_yield", _INT32)
+    is_windows = sys.platform == "win32" and not target_has(WEBASSEMBLY)
+    _unused._call("SwitchToThread" if is_windows else "sched_yield", _INT32)
 
 
 fetch_and_add = kernel(_fetch_and_add, types.int64)
