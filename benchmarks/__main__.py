@@ -79,6 +79,7 @@ BENCHMARKS = (
         options=("--model", "HuggingFaceTB/SmolLM2-135M-Instruct", "--bits", "16"),
     ),
     Benchmark("gateway", "how much faster simulated phones make a gateway"),
+    Benchmark("gateway_job", "one real browser beside a gateway, in a paid job", reads=(data.SUPPORT_REQUESTS,)),
     Benchmark("browser_speed", "gradients in Chromium against the CPU executor"),
     Benchmark(
         "campaigns",

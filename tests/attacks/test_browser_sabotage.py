@@ -7,6 +7,7 @@ from pathlib import Path
 
 import aiohttp
 import pytest
+import requests
 
 from harness.scripted_browsers import ScriptedBrowser
 from hydra_node.chain.bindings.events import TrainerBanned
@@ -18,7 +19,7 @@ from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import is_
 from tests.support.validator.audited_job import STAKE, audited_job
-from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, running_world
+from tests.support.validator.validators import HYDRA, World, running_world
 
 pytestmark = pytest.mark.timeout(900)
 JOB = {
@@ -63,8 +64,7 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         url = (await gateway.wait_for(is_("gateway")))["url"].rstrip("/")
         http = await enter(aiohttp.ClientSession())
         await gateway.wait_for(is_("joined"))
-        while not await (await http.get(f"{url}/compute/offer")).json():
-            await asyncio.sleep(POLL_SECONDS)
+        await job.until(lambda: requests.get(f"{url}/compute/offer", timeout=60).json(), "the offer")
         await enter(in_background(*[each.work(await each.connect(http, url)) for each in (honest, liar)]))
         await job.train("ann")
 

@@ -11,6 +11,7 @@ from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.protocol.jobs.estimate import estimate
+from hydra_node.roles.sponsor import phones
 from hydra_node.roles.sponsor.links import MIN_OUTER_STEPS, Links, exchange_seconds
 from hydra_node.roles.sponsor.options import (
     FROM_SCRATCH,
@@ -79,6 +80,18 @@ def test_local_steps_raise_the_learning_rate_only_as_far_as_allowed(links: Links
     optimizer = chosen(links, 50, spec).to_dict()["optimizer"]
     assert optimizer["lr"] == lr
     assert (optimizer["eps"] > 1e-5) == (lr == 0.002), "only a doubled rate is damped"
+
+
+@pytest.mark.parametrize(("rows", "batch"), [(1000, 256), (5000, 1000), (10**6, 4096)])
+def test_a_job_for_browsers_has_the_largest_steps_that_its_data_allows(rows: int, batch: int) -> None:
+    fields = schedule(TrainingOptions(browsers=True), FROM_SCRATCH, rows, validation=0, parameters=1000)
+    assert fields["global_batch"] == batch and fields["steps"] >= 50
+
+
+@pytest.mark.parametrize(("parameters", "verdict"), [(200_000, "up to 4.8 times"), (20_000_000, "cannot help")])
+def test_a_sponsor_is_told_whether_phones_can_help(parameters: int, verdict: str) -> None:
+    spec = SPEC.replace(parameters=parameters, global_batch=1000, min_trainers=2)
+    assert verdict in phones.describe(spec, micro_batch=16, samples_per_s=50)
 
 
 def test_throughput_includes_the_inner_optimizer() -> None:
