@@ -51,8 +51,8 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         enter = stack.enter_async_context
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", images=500, **JOB))
         wallet = job.client("gateway")
-        honest = ScriptedBrowser(1, FlatModel.of(job.job.program), wallet.address)
-        liar = ScriptedBrowser(2, Saboteur.of(job.job.program), wallet.address)
+        honest = ScriptedBrowser(1, await asyncio.to_thread(FlatModel.of, job.job.program), wallet.address)
+        liar = ScriptedBrowser(2, await asyncio.to_thread(Saboteur.of, job.job.program), wallet.address)
         with Ledger.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
             ledger.open_job(EARLIER_JOB, WageTerms(BOND, BOND, 0))
             ledger.record(EARLIER_JOB, 0, Work({Visitor(each.address, each.address): 1 for each in (honest, liar)}))
