@@ -4,6 +4,7 @@ The policy runs random jobs (`harness.random_swarms`) under all of its rules. In
 few random variations of the network's actions under the same conditions, and the network moves toward the better ones.
 This is REINFORCE with the other variations as the baseline (Kool, van Hoof and Welling, Buy 4 REINFORCE samples, get a
 baseline for free, 2019). It needs no derivative of the plan, so micro-batches and turns count as they really are.
+Two supervised losses, which compare the network's assumptions with the simulator's true costs, support the reward.
 """
 
 import argparse
@@ -18,25 +19,29 @@ from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, swarm_me
 from hydra_node.batching.learned import Action, Learned, Observation, network
 from hydra_node.batching.policy import PAY_DECAY
 
-FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 43, 13, 6, 64
+FEATURES, COST_OPTIONS, MARGIN_OPTIONS, HIDDEN = 44, 13, 6, 64
 
 # The reward, in units of a usual step's time.
-PAY_WEIGHT = 0.12  # of the squared lead of a machine over its equals, measured in the pay of one step
+PAY_WEIGHT = 0.05  # of the squared lead of a machine over its equals, measured in the pay of one step
 MAX_LEAD = 4.0  # beyond which the penalty grows only linearly
 IDLE_WEIGHT = 0.02  # of the fraction of workers that go unmeasured
 
 # See `Job._misjudgment`. The tolerances are errors of a log cost.
-NEGLECT_WEIGHT, NEGLECT_TOLERANCE = 0.45, 0.1
+NEGLECT_WEIGHT, NEGLECT_TOLERANCE = 0.12, 0.1
 OVERRATING_WEIGHT, OVERRATING_TOLERANCE = 0.03, 0.3
+
+# See `Job._imbalance`.
+IMBALANCE_WEIGHT, IMBALANCE_TOLERANCE = 0.25, 0.05
+REPAYMENT = 0.25  # the fraction of its lead that a machine should give back in one step
 
 JOBS = 32  # that run side by side, so that consecutive updates see different ones
 WORKERS_PER_JOB = 1024  # in all of its swarms together
 JOB_STEPS = (20, 20, 20, 50, 50, 80, 200)
 PAIRS = 2  # of opposite variations
-EXPLORATION = (0.06, 0.03)  # their standard deviation in the first and in the last update
+EXPLORATION = (0.04, 0.025)  # their standard deviation in the first and in the last update
 MAX_ADVANTAGE = 3.0
 ENTROPY_WEIGHT = 0.0015
-LEARNING_RATE = 1e-3
+LEARNING_RATE = 7e-4
 REPORT_EVERY = 1000
 
 
@@ -73,6 +78,8 @@ class Job:
         sizes = self._policy.plan(swarms.batch, swarms.present)
         self._durations = [*self._durations[-8:], swarms.duration(sizes)]
         loss = self._loss(exploration) + self._misjudgment()
+        if swarms.batch.micro_batch == 1:
+            loss += self._imbalance()
         self._lead = self._lead_after(sizes)
         self._policy.observe(*swarms.run(sizes))
         self.steps_left -= 1
@@ -121,6 +128,29 @@ class Job:
         neglect = lag * underrating + (lag - 1).relu() * resting / 4
         overrating = (-relative_to(swarms.present) - OVERRATING_TOLERANCE).relu()
         return (NEGLECT_WEIGHT * neglect + OVERRATING_WEIGHT * overrating).mean()
+
+    def _imbalance(self) -> torch.Tensor:
+        """In steady swarms, penalize assumed costs under which the ideal sizes would not finish together.
+
+        A slow machine's pay hardly affects the step time, so the reward alone would let the network shortchange it.
+        """
+        swarms, seen, actions = self._swarms, self._policy.observation, self._policy.actions
+        ideal = swarms.ideal_sizes() * (1 - REPAYMENT * self._lead.clip(-2.0, 2.0))
+        judged = torch.from_numpy(swarms.steady & ~np.isnan(ideal) & (self._policy.costs.log_costs.count > 0))
+        sizes = judged * torch.from_numpy(ideal).nan_to_num()
+        per_sample = (torch.from_numpy(seen.log_cost) + actions[Action.COST]).exp()
+        overhead = torch.from_numpy(seen.overhead) + torch.from_numpy(seen.compute) * actions[Action.MARGIN]
+        finish = overhead + per_sample * sizes
+
+        speed = (sizes > 0) / per_sample
+        total_speed = speed.sum(-1, keepdim=True).clip(1e-9)
+        level = (speed * finish).sum(-1, keepdim=True) / total_speed
+        compute = sizes.sum(-1, keepdim=True).clip(1) / total_speed
+        error = (judged * (finish - level) / compute).asinh()
+        error = torch.where(sizes > 0, error, error.clip(max=0.0))  # a worker that should be idle cannot look too slow
+        return IMBALANCE_WEIGHT * torch.nn.functional.smooth_l1_loss(
+            error, torch.zeros_like(error), beta=IMBALANCE_TOLERANCE
+        )
 
     def _penalty(self, sizes: IntArray) -> FloatArray:
         """Return the negative reward of plans (..., swarms, workers) for this step."""

@@ -88,7 +88,10 @@ class CostEstimator(WorkerIndexed):
         # Under periodic load, speed and batch change together, which would look like a fixed cost.
         telling = ~np.isnan(measured) & ~self._is_periodic()
         pair = np.where(telling, self.log_costs.values[:2], np.nan)
-        self.fixed_cost.observe(self.fractions.values[:2], pair, self._significant_change(), self._luck)
+        # A few steps can look calm by chance, and one noisy pair would then rule out a fixed cost for good.
+        earlier_pairs = self.log_costs.count - 2
+        change = np.maximum(self._significant_change(), _MAX_CHANGE / 2**earlier_pairs)
+        self.fixed_cost.observe(self.fractions.values[:2], pair, change, self._luck)
         fixed, error = self.fixed_cost.part(1 / workers)
         proven = np.maximum(fixed - _STANDARD_ERRORS * error, 0.0)
         self._track(at_equal_share(measured, fraction * workers, proven))
@@ -152,11 +155,14 @@ class History(WorkerIndexed):
 
     def robust_mean(self) -> FloatArray:
         """Return a mean of durations that discounts outliers, but follows a lasting change."""
-        capped = np.minimum(self.values, _OUTLIER * self.median())
+        usual = self.median()
+        capped = np.minimum(self.values, _OUTLIER * usual)
         recent = self.values[:_RECENT]
         ceiling = np.minimum(np.fmax.reduce(recent), _OUTLIER * self.latest)
         mean: FloatArray = np.fmax(capped, 0.0).sum(axis=0) / np.maximum(self.count, 1)
-        return mean.clip(np.fmin.reduce(recent), ceiling)
+        # A single measurement can only be compared with those of the other workers.
+        first = np.minimum(self.latest, _OUTLIER * lower_median(usual))
+        return np.where(self.count > 1, mean.clip(np.fmin.reduce(recent), ceiling), first)
 
     def jitter(self, largest: FloatArray) -> FloatArray:
         """Return the mean drop from one measurement to the next, counting each as at most `largest`."""

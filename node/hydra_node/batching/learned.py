@@ -29,6 +29,7 @@ _SMALL_SHARE = 0.75  # of an equal share
 _MAX_GROWTH = 3.0  # of a small batch from one step to the next
 _FIRST_NOISE = 0.1  # assumed until a worker has been measured twice
 _SIMILAR = 0.25  # the relative difference in time within which two workers look alike
+_TIME_SLICE = 0.03  # seconds; a shorter step measures the operating system's scheduler more than the machine
 
 
 class Action(IntEnum):
@@ -229,12 +230,13 @@ class Learned(BatchPolicy):
             2 * (batch.micro_batch - 1) * batch.inner_steps / share,
             3 * (batch.padded(np.ceil(share).astype(np.int64)) / share - 1),
             batch.inner_steps > 1,
+            10 / (1 + (seconds / _TIME_SLICE) ** 2),
         ]
         # A single pause must not cost a worker its pay for as long as it is remembered.
         variation = np.maximum(sum(each.second_largest() for each in delays) - overhead, 0.0)
         erratic = variation > _seconds_saved(log_cost, overhead, compute, present)
         noise = np.nan_to_num(lower_median(costs.noise), nan=_FIRST_NOISE)
-        doubt = np.where(erratic, 1.0, 2 * noise + variation / compute)
+        doubt = np.where(erratic, 1.0, noise + variation / compute)
         bounds = self._slow_start(bounds, compute - centered(overhead).clip(min=0.0))
         observation = Observation(
             _protect_small_shares(bounds, log_cost, overhead, doubt),

@@ -10,8 +10,7 @@ from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
 
 WORKERS, BATCH = 8, 512
-TOO_FEW_MICRO_BATCHES = Batch(32 * 50, 8, 50)
-SHORT_JOBS = [Batch(48 * 20, 8, 20), Batch(32 * 50, 4, 50), Batch(36 * 30, 1, 30)]
+SHORT_JOBS = [Batch(48 * 20, 8, 20), Batch(32 * 50, 4, 50), Batch(36 * 30, 1, 30), Batch(32 * 50, 8, 50)]
 
 
 def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[IntArray, FloatArray]:
@@ -34,9 +33,7 @@ def short_job(batch: Batch, policy: str = "rl", newcomer: float = 0.0) -> tuple[
     return sizes, seconds
 
 
-@pytest.mark.parametrize(
-    "batch", [*SHORT_JOBS, pytest.param(TOO_FEW_MICRO_BATCHES, marks=pytest.mark.xfail(reason="2.3 % slower"))], ids=str
-)
+@pytest.mark.parametrize("batch", SHORT_JOBS, ids=str)
 def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: Batch) -> None:
     sizes, seconds = short_job(batch)
     pay = sizes[:, :6].sum(axis=0)
@@ -45,7 +42,7 @@ def test_equal_trainers_lose_neither_time_nor_pay_in_a_short_job(batch: Batch) -
 
 
 @pytest.mark.parametrize("slowdown", [1, 3, 10])
-@pytest.mark.parametrize("batch", [*SHORT_JOBS, TOO_FEW_MICRO_BATCHES], ids=str)
+@pytest.mark.parametrize("batch", SHORT_JOBS, ids=str)
 def test_a_newcomer_works_at_once_and_does_not_slow_the_job(batch: Batch, slowdown: int) -> None:
     sizes, seconds = short_job(batch, newcomer=slowdown)
     assert sizes[5, 6] > 0
