@@ -42,8 +42,8 @@ from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger
 from hydra_node.web.gateway.pool import ComputeOptions
 
-PARAMETERS = 341_770
-NATIVE_SECONDS, BROWSER_SECONDS = 0.55, 1.3  # for one micro-batch
+PARAMETERS = 483_466
+NATIVE_SECONDS, BROWSER_SECONDS = 0.67, 1.26  # for one micro-batch
 PHONES = 16
 LINK_SPEED = 10e6 / 8
 MICRO_BATCHES, ROWS = 64, 8

@@ -17,29 +17,29 @@ from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
 from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.web.gateway.server import STATIC
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
+from tests.support.commands import run_in
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.slow_devices import slow_link, slow_renderers
 from tests.support.training.trainers import at, is_
-from tests.support.validator.audited_job import RATE, audited_job
+from tests.support.validator.audited_job import audited_job
 from tests.support.validator.validators import World, running_world
 
 pytestmark = pytest.mark.timeout(900)
 TIMEOUT_MS = 180_000
 JOB = {
-    "hidden": (128,), "scale": 1 / 16, "micro_batch": 8,
+    "hidden": (128,), "scale": 1 / 16, "micro_batch": 4,
     "optimizer": {"name": "adamw", "lr": 0.01, "schedule": "linear"},
     "steps": 140, "global_batch": 144, "audit_rate": 0.25, "validation_split": 0.4,
-    "min_trainers": 3, "shares": "equal", "browser_wait": 10,
+    "min_trainers": 3, "shares": "equal", "browsers": True, "min_link_speed": 10_000,
 }  # fmt: skip
 LIAR = """
 export async function loadEngine(...options) {
   const engine = await loadHonestEngine(...options);
-  let results = 0;
   return {
     async gradient(...inputs) {
       const result = await engine.gradient(...inputs);
-      // During its probation, because a later lie could get through and have the gateway slashed.
-      if (++results > 5) new Int32Array(result.buffer)[0] ^= 1 << 22;
+      // From the start, because with a bond a lie could get through and have the gateway slashed.
+      new Int32Array(result.buffer)[0] ^= 1 << 22;
       return result;
     },
   };
@@ -50,6 +50,15 @@ export async function loadEngine(...options) {
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
+
+
+def invitation(world: World) -> str:
+    """Invite a device to the running gateway, and return the fragment of its link."""
+    network = ("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"))
+    home = world.folder / "gateway"
+    made = run_in(home / "home", "device", "invite", "--yes", *network, "--data-dir", str(home / "data"))
+    assert made.returncode == 0, made.stderr
+    return str(re.findall("#invitation=[0-9a-f]+", made.stdout)[0])
 
 
 async def phone(browser: Browser) -> BrowserContext:
@@ -83,7 +92,8 @@ async def set_hidden(page: Page, *, hidden: bool) -> None:
     )
 
 
-async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> None:
+async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_CPU_LIMIT", "0.03")  # or each step of this tiny model would end before any round trip
     chromium = require_browser()
     async with contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context
@@ -100,6 +110,7 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
         engine += LIAR
         await contexts[2].route("**/engine.js", lambda to: to.fulfill(body=engine, content_type="text/javascript"))
         await gateway.wait_for(is_("joined"))
+        urls[0] += await asyncio.to_thread(invitation, world)
 
         with slow_renderers(4):
             steady, closed, liar = await asyncio.gather(*map(compute, contexts, urls))
@@ -118,16 +129,20 @@ async def test_three_phones_and_two_trainers_finish_a_paid_job(world: World) -> 
             await shows(liar, "#compute-status", "was wrong")
             result = await gateway.wait_for(is_("gateway_result"))
 
+        async def balance(page: Page) -> int:
+            return job.sponsor.token.balance_of(await page.text_content("#paid-to") or "")
+
+        await shows(reopened, "#compute-account", "Held as a bond")
+        assert await balance(reopened) == await balance(liar) == 0
+        await reopened.locator("#compute-leave").tap()
         paid = []
-        for page in (steady, reopened, liar):
-            await shows(page, "#compute-receipts", "forfeited" if page is liar else r"; [1-9][\d.]* HYDRA paid")
+        for page in (steady, reopened):
+            await shows(page, "#compute-money", "Paid")
             (receipt,) = json.loads(await page.evaluate("localStorage.getItem('hydra-receipts')")).values()
             signer = recover_signer(receipt["text"].encode(), bytes.fromhex(receipt["signature"][2:]))
-            *_, samples, wei = receipt["text"].split(":")
-            paid.append(job.sponsor.token.balance_of(await page.text_content("#paid-to")))
-            assert signer == world.client("gateway").address and int(wei) == int(samples) * RATE // 2
-            assert page is liar or paid[-1] == int(wei)
-        assert paid[2] == 0 < min(paid[:2]) and result["banned"] == 1
+            paid.append(await balance(page))
+            assert signer == world.client("gateway").address and receipt["text"].endswith(f":{paid[-1]}")
+        assert min(paid) > 0 and result["banned"] == 1 and result["held_wei"] == paid[1]
         assert result["browsers_wei"] == sum(paid) and result["checked"] < result["delegated"]
         assert not job.sponsor.history.find(TrainerBanned)
         await steady.screenshot(path=SCREENSHOTS / "phone-paid.png", full_page=True)

@@ -203,11 +203,11 @@ def test_cpu_limit_counts_the_time_of_helper_threads() -> None:
 
 @not_on_windows("CPU clock that is fine enough for this ratio")
 async def test_fixed_cost_of_local_steps_does_not_make_a_small_batch_look_slow() -> None:
-    muon = MuonSpec(lr=1e-2)
-    with TrainingWorkload(
-        FlatModel.of(program(local=LocalSteps(steps=30), global_batch=300, optimizer=muon)), SAMPLES, "a"
-    ) as workload:
-        reports = [(await workload.contribute(0, ((0, 30),))).telemetry for _ in range(3)]
+    job = program(local=LocalSteps(steps=30), global_batch=300, optimizer=MuonSpec(lr=1e-2))
+    reports = []
+    for _ in range(5):  # each measures the fixed cost anew, since a shared core changes its speed
+        with TrainingWorkload(FlatModel.of(job), SAMPLES, "a") as workload:
+            reports.append((await workload.contribute(0, ((0, 30),))).telemetry)
     assert max(each.overhead_seconds / each.compute_seconds for each in reports) > 2
 
 
