@@ -177,6 +177,8 @@ def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: Wo
         expect(page.locator("#compute")).to_be_hidden()
         expect(page.locator("#trust li").first).to_be_hidden()
         check_layout(page, "first-screen")
+        published = page.evaluate("fetch('/data/campaigns').then((response) => response.text())")
+        assert world.chain.rpc_url not in published, "the operator's own URL may hold an API key"
 
         choose(page, "Sealed")
         expect(page.locator("#examples img")).to_have_count(0)

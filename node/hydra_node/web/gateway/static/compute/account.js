@@ -47,7 +47,7 @@ export function showAccount(account) {
   const unpaid = held + sending;
   const isTooSmall = unpaid > 0n && unpaid < least;
   showText("compute-minimum", isTooSmall ? `The gateway sends no less than ${amount(least)}.` : "");
-  at("compute-leave").hidden = held === 0n || account.leaving || account.banned;
+  at("compute-leave").hidden = held === 0n; // leaving once more changes where the rest goes
   at("compute-save").hidden = !hasReceipts();
 }
 

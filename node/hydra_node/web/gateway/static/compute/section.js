@@ -121,6 +121,7 @@ export class ComputeSection {
   async #leave() {
     this.#stop(); // further work would cancel the withdrawal
     await this.#setAccount(await withdraw(this.#signer, this.#payout));
+    if (this.#payout === this.#address) return "Your pay goes to the key in this browser. Back it up below.";
     return `Your pay goes to ${payoutAddress()}.`;
   }
 

@@ -7,7 +7,7 @@ import { readAssignment, unsignedResult } from "./messages.js";
 /** @param {ReadableStreamDefaultReader} inbox */
 async function serve(inbox) {
   const { value: summary } = await inbox.read();
-  const onProgress = (loaded, fetched = 0) => postMessage({ progress: { loaded, fetched } });
+  const onProgress = (loaded, fetched) => postMessage({ progress: { loaded, fetched } });
   const engine = await loadEngine(summary, "/compute/files/", onProgress);
   postMessage({ answer: null });
 
