@@ -21,10 +21,11 @@ import sys, pathlib, psutil
 from hydra_node.client.registry import processes
 for record in processes(pathlib.Path(sys.argv[1])).values():
     process = psutil.Process(record.pid)
-    children = process.children(recursive=True)
+    # Wine starts its desktop, which all programs share, as a child of the first one that needs it.
+    children = [each for each in process.children(recursive=True) if "/desktop" not in each.cmdline()]
     process.kill()
     _, alive = psutil.wait_procs([process, *children], timeout=30)
-    assert not alive, alive
+    assert not alive, [each.cmdline() for each in alive]
 """
 
 
