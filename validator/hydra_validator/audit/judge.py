@@ -20,6 +20,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
+from hydra_node.protocol.jobs.accusation_outcome import convictions
 from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.system import filesystem
@@ -33,6 +34,8 @@ from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_o
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.retention import keep
 from hydra_validator.events import Audited, Topic
+
+KEPT_CONVICTIONS = 8  # of one job, since a sponsor who sets a tiny stake could otherwise fill the disk with them
 
 
 class TrainingJudge(Judge):
@@ -223,7 +226,7 @@ class TrainingJudge(Judge):
         (opened,) = self._watch.find(events.RoundOpened, job_id=self.job_id, round=settled.round)
         accused = self._watch.find(events.Accused, job_id=self.job_id)
         covered = [event for event in accused if event.position() < opened.position()]
-        judged = {accusation_tag(event) for event in covered}
+        judged = {accusation_tag(event) for event in covered} - self._kept_evidence()
         if self._client.sender is not None:
             own = [event for event in covered if event.accuser == self._client.address]
             judged.update(f"audit/{self.job_id}/evidence/{event.cid}" for event in own)
@@ -231,12 +234,17 @@ class TrainingJudge(Judge):
             await asyncio.to_thread(tags.discard, self.services.host.store, judged.__contains__)
         await self._release_bonds()
 
+    def _kept_evidence(self) -> set[str]:
+        """Return the tags of the files that stay as long as the model. A slashed gateway traces its liar with them."""
+        upheld = list(convictions(self._client.history, self.job_id).values())
+        return {accusation_tag(accused) for accused in upheld[:KEPT_CONVICTIONS]}
+
     async def _release_bonds(self) -> None:
         if self._client.sender is not None and self._watch.find(events.Accused, job_id=self.job_id):
             await self._watch.call(registration.release_bonds, self._client)
 
     def _delete_all(self) -> None:
-        """Delete the journal, and all files but the model. Segments and results are kept under another tag."""
+        """Delete the journal, and all files but the model and `_kept_evidence`. Segments have another tag."""
         host = self.services.host
         prefix = f"audit/{self.job_id}/"
         folder = journal_of(self.services, self.job_id).folder.parent
@@ -246,4 +254,5 @@ class TrainingJudge(Judge):
             return
         rounds = settlements.settled_rounds(self._client.history, self.job_id)
         model = prefix + settlements.read(host.ipfs, rounds[-1]).model if rounds else ""
-        tags.discard(host.store, lambda name: name.startswith(prefix) and name != model)
+        kept = {model, *self._kept_evidence()}
+        tags.discard(host.store, lambda name: name.startswith(prefix) and name not in kept)

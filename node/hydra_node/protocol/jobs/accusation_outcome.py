@@ -2,7 +2,14 @@
 
 from enum import StrEnum
 
-from hydra_node.chain.bindings.events import Accused, AccuserRewarded, BondForfeited, RoundOpened, RoundSettled
+from hydra_node.chain.bindings.events import (
+    Accused,
+    AccuserRewarded,
+    BondForfeited,
+    RoundOpened,
+    RoundSettled,
+    TrainerBanned,
+)
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
 
@@ -28,6 +35,15 @@ def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:
     if not is_open or job_state(history, job_id).ended_at:
         return AccusationOutcome.CLOSED
     return AccusationOutcome.OPEN
+
+
+def convictions(history: EventStore, job_id: int) -> dict[str, Accused]:
+    """Return the accusation that slashed each wallet, oldest conviction first. Only final blocks count."""
+    bans = history.find(TrainerBanned, job_id=job_id, final=True)
+    # The contract emits one for each ban. Another thread may have refreshed the history since.
+    rewards = history.find(AccuserRewarded, job_id=job_id, final=True)
+    accused = {event.number: event for event in history.find(Accused, job_id=job_id)}
+    return {ban.trainer: accused[reward.number] for ban, reward in zip(bans, rewards, strict=False)}
 
 
 def open_accusations(history: EventStore, job_id: int, before: RoundOpened | None = None) -> list[Accused]:

@@ -62,6 +62,9 @@ class _Connection:
         if not self.reason.done():
             self.reason.set_result((code, reason))
 
+    async def until_closed(self) -> tuple[int, str]:
+        return await self.reason
+
 
 @dataclass(eq=False)
 class _Offer:
@@ -89,6 +92,7 @@ class ComputeService:
         self._options = options
         self._keep_inputs = keep_inputs
         self._offer: _Offer | None = None
+        self._greeting_turn = asyncio.Lock()  # or a flood would take the threads and the ledger from the trainer
 
     def routes(self) -> list[web.AbstractRouteDef]:
         return [
@@ -173,7 +177,7 @@ class ComputeService:
         try:
             await socket.prepare(request)
             try:
-                code, reason = await self._serve(offer, connection, socket)
+                code, reason = await race(self._serve(offer, connection, socket), connection.until_closed())
             except protocol.InvalidMessageError as error:
                 code = REJECTED
                 reason = str(error)
@@ -204,9 +208,10 @@ class ComputeService:
             hello = await socket.receive()
             if hello.type is not WSMsgType.TEXT:
                 raise protocol.InvalidMessageError("expected a greeting")
-        visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)._replace(subnet=connection.subnet)
-        if not await asyncio.to_thread(self._ledger.arrive, visitor):
-            return REJECTED, "This key returned a wrong result."
+        async with self._greeting_turn:
+            visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)._replace(subnet=connection.subnet)
+            if not await asyncio.to_thread(self._ledger.arrive, visitor):
+                return REJECTED, "This key returned a wrong result."
         browser = connection.browser = _browser(visitor, connection)
         pool.connect(browser)
         session = protocol.session(gateway, job_id, nonce, visitor.payout)
@@ -222,7 +227,7 @@ class ComputeService:
                 pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
             return WSCloseCode.OK, ""
 
-        return await race(read(), _write(connection, socket), asyncio.wait_for(connection.reason, None))
+        return await race(read(), _write(connection, socket))
 
 
 async def _write(connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:

@@ -31,6 +31,7 @@ from hydra_node.web.gateway.schedule import WINDOW, Pace
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
 MAX_WAVE_BYTES = 1 << 30
 MAX_WAVE = 256
+USUAL_CHECK_RATE = 0.05
 TRIAL_PAUSE_SECONDS = 2.0  # before a device without work is measured again; it doubles each time
 MAX_TRIAL_PAUSE_SECONDS = 600.0
 _log = logging.getLogger(__name__)
@@ -47,7 +48,7 @@ class ComputeOptions:
     """
 
     commission: int = 1000
-    check_rate: float = 0.05
+    check_rate: float = USUAL_CHECK_RATE
     newcomer_share: float = 0.2
 
 
@@ -259,7 +260,8 @@ class BrowserPool:
         backing = self._ledger.pledge(self._job_id, [each.visitor for each in connected])
         self._random.shuffle(connected)
         samples = max(task.batch.samples for task in wave.tasks)
-        floor = self._options.check_rate
+        # Under a higher floor, a stranger would look like a full bond and escape the newcomers' budget.
+        floor = min(self._options.check_rate, USUAL_CHECK_RATE)
         with_full_bond = check_probability(self.terms, self.terms.liability, samples, floor)
 
         with self._lock:
@@ -267,6 +269,7 @@ class BrowserPool:
                 signer = browser.visitor.signer
                 probability = check_probability(self.terms, backing.get(signer, 0), samples, floor)
                 extra_checks = max(0.0, probability - with_full_bond)
+                probability = max(probability, self._options.check_rate)
                 if signer not in backing or (extra_checks and not self._options.newcomer_share):
                     browser.idleness = Idleness.NOT_ADMITTED
                 elif self.browsers.get(signer) is browser:
@@ -293,7 +296,7 @@ class BrowserPool:
             is_due = standing.quota > 0 and now >= browser.answered_at + browser.trial_pause
             if not browser.held and not standing.has_work and (browser.pace is None or is_due):
                 waiting.append(browser)
-        waiting.sort(key=lambda browser: wave.standings[browser].check_probability)
+        waiting.sort(key=lambda browser: wave.standings[browser].extra_checks)
         largest = max(wave.tasks, key=lambda task: task.size)
         for browser in waiting[: len(wave.tasks)]:
             browser.trial_pause = min(2 * browser.trial_pause or TRIAL_PAUSE_SECONDS, MAX_TRIAL_PAUSE_SECONDS)
@@ -314,6 +317,7 @@ class BrowserPool:
             else:
                 return None
             wave.busy_until = self._clock() + self._own_pace * task.size
+            self._hand_out(wave)  # the last plan may count on a browser that has since fallen silent
             return task
 
     def _judge(self, wave: _Wave, task: _Task, own: Gradient) -> None:

@@ -1,7 +1,9 @@
 """The compute protocol over real sockets: authentication, limits and receipts."""
 
 import asyncio
+import threading
 from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -126,3 +128,27 @@ async def test_a_flood_from_one_subnet_cannot_keep_others_out(scene: Scene, monk
         await browser(4).connect(scene.http, scene.gateway.url, subnet=1)
     other = await browser(5).connect(scene.http, scene.gateway.url, subnet=2)
     assert (await flood[0].receive(10)).extra == "The gateway is full." and not other.closed
+
+
+async def test_an_evicted_socket_is_closed_even_if_it_has_not_greeted(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(compute, "MAX_BROWSERS", 2)
+    url = f"{scene.gateway.url}/compute/socket/{JOB_ID}"
+    mute = [await scene.http.ws_connect(url, headers={"X-Forwarded-For": "11.0.1.1"}) for _ in range(2)]
+    await mute[0].receive_str()
+    await browser().connect(scene.http, scene.gateway.url, subnet=2)
+    assert (await mute[0].receive(10)).extra == "The gateway is full."
+
+
+async def test_greetings_that_wait_for_the_disk_leave_threads_for_the_trainer(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
+    written = threading.Event()
+    monkeypatch.setattr(scene.gateway.ledger, "arrive", lambda _: written.wait())
+    try:
+        flood = [await browser(number).connect(scene.http, scene.gateway.url) for number in range(5)]
+        assert await asyncio.wait_for(asyncio.to_thread(len, flood), 10)
+    finally:
+        written.set()

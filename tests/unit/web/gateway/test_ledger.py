@@ -97,7 +97,7 @@ def test_a_bond_leaves_only_once_its_job_has_ended_without_a_lie(ledger: Ledger,
     ledger.withdraw(EVE.signer, ANN.payout)
     ledger.release_absent(math.inf)
     assert due(ledger) == 0
-    ledger.forfeit(2, [EVE.signer] if lies else [], accusation=0)
+    ledger.forfeit(2, [EVE.signer] if lies else [], ends_trace=True)
     closed = ledger.close_job(2, 1, 10 * RATE)
     assert (closed.forfeited, due(ledger)) == ((990, 0) if lies else (0, 990))
     assert all(payment.address == ANN.payout for payment in ledger.payments())
@@ -184,3 +184,14 @@ def test_one_subnet_cannot_fill_a_job_or_keep_invited_devices_out(ledger: Ledger
     ledger.record(1, 0, Work(dict.fromkeys(crowd, 1)))
     invite(ledger, guest.signer, 1)
     assert ledger.pledge(1, [crowd[0], late, guest, ANN]).keys() == {crowd[0].signer, guest.signer, ANN.signer}
+
+
+def test_dust_from_earlier_jobs_opens_no_positions_beyond_the_subnets_share(ledger: Ledger) -> None:
+    crowd = [visitor(number)._replace(subnet="one") for number in range(10, 10 + MAX_POSITIONS // 4)]
+    regular = ANN._replace(subnet="one")
+    ledger.open_job(1, TERMS)
+    ledger.record(1, 0, Work(dict.fromkeys(crowd, 1) | {regular: 50}))
+    ledger.close_job(1, 1, 10**6)
+    ledger.open_job(2, TERMS)
+    assert len(ledger.pledge(2, crowd)) == MAX_POSITIONS // 8
+    assert backing(ledger, 2, regular) == 50 * WAGE

@@ -134,9 +134,9 @@ def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: Ledger) -> None:
     assert scene.earned(phone) > TERMS.liability
 
 
-@pytest.mark.parametrize("share", [0.0, 0.2])
-def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, share: float) -> None:
-    scene = Scene.of(ledger, newcomer_share=share)
+@pytest.mark.parametrize(("share", "rate"), [(0.0, 0.05), (0.2, 0.05), (0.2, 1.0)])
+def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, share: float, rate: float) -> None:
+    scene = Scene.of(ledger, newcomer_share=share, check_rate=rate)
     for generation in range(5):
         phones = [scene.gateway.connect(20 * generation + number, PHONE) for number in range(20)]
         scene.train(2)
@@ -228,3 +228,15 @@ def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: Ledger) -
         scene.gateway.gradient(DATA.take(np.arange(90, 10, -1)))
     assert phone.browser.held
     assert all(scene.train(2))
+
+
+def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    for number in range(6):
+        scene.invited(number)
+    scene.train(3)
+    fast = scene.invited(9, Device(0.0, 0.0, 0.0))
+    scene.train(12)
+    fast.behavior = lambda _: None
+    assert all(scene.train(1))
+    assert scene.seconds[-1] < 0.6 * ALONE

@@ -32,6 +32,7 @@ from hydra_node.web.gateway.pay.bonds import WageTerms
 
 MAX_POSITIONS = 1000  # of strangers in one job, each of which can cost the gateway a transfer
 SUBNET_SHARE = 8  # a subnet may open one in this many of the positions that the others leave
+REGULAR_DIVISOR = 20  # a key with this part of a full bond is no stranger
 ABSENCE_SECONDS = 30 * 86_400  # after which a bond is sent unasked, since its owner may have lost the key
 
 # Amounts are text or JSON, because SQLite's integers are too small for wei.
@@ -116,7 +117,8 @@ class JobBook(msgspec.Struct):
         terms: What was promised when the gateway first offered the job.
         positions: By key.
         segments: How many certified segments have been turned into wages.
-        traced: The numbers of the accusations that have been traced.
+        is_convicted: Whether validators have found a false step of the gateway's.
+        is_traced: Whether the gateway has recomputed that step.
         computed: The samples that the gateway has computed.
         delegated: The samples that it has accepted from browsers.
         checked: Those of them that it has recomputed.
@@ -126,7 +128,8 @@ class JobBook(msgspec.Struct):
     terms: WageTerms
     positions: dict[str, Position] = {}
     segments: int = 0
-    traced: set[int] = set()
+    is_convicted: bool = False
+    is_traced: bool = False
     computed: int = 0
     delegated: int = 0
     checked: int = 0
@@ -223,14 +226,18 @@ class Ledger:
     def pledge(self, job_id: int, visitors: Iterable[Visitor]) -> dict[str, int]:
         """Move as much of each visitor's bond into a job as it needs, and return the wei that back its results.
 
-        Visitors who must get no work are left out. The amounts can only grow until the job ends, or are forfeited.
+        Visitors who must get no work are left out. An invitation does not count while its key may be the cause of
+        a conviction, or one faulty device could cost a stake in each job until it is traced.
         """
         backing = {}
         with self._changing(job_id) as book:
+            untraced = [each for each in self._books().values() if each.is_convicted and not each.is_traced]
+            suspects = {signer for each in untraced for signer in each.positions}
             for signer, payout, subnet in visitors:
                 account = self._account(signer) or Account(payout)
-                vouched = invitations.vouched(self._db, signer)
-                is_known = signer in book.positions or account.bond or vouched
+                vouched = 0 if signer in suspects else invitations.vouched(self._db, signer)
+                is_regular = REGULAR_DIVISOR * account.bond >= book.terms.liability
+                is_known = signer in book.positions or is_regular or vouched
                 if account.is_banned or not (is_known or book.has_room(subnet)):
                     continue
                 position = book.positions.get(signer, Position(subnet))
@@ -275,11 +282,15 @@ class Ledger:
             rows = db.execute("SELECT signer, inputs, digest FROM unchecked WHERE job = ? AND step = ?", (job_id, step))
             return [Unchecked(*row) for row in rows]
 
-    def forfeit(self, job_id: int, liars: Iterable[str], accusation: int | None = None) -> None:
-        """Ban keys, and keep what they have at stake in this job. Name the `accusation` if it has now been traced."""
+    def mark_convicted(self, job_id: int) -> None:
+        """Note that validators have found a false step of the gateway's, for which any browser may be to blame."""
         with self._changing(job_id) as book:
-            if accusation is not None:
-                book.traced.add(accusation)
+            book.is_convicted = True
+
+    def forfeit(self, job_id: int, liars: Iterable[str], *, ends_trace: bool = False) -> None:
+        """Ban keys, and keep what they have at stake in this job. If that `ends_trace`, the others are cleared."""
+        with self._changing(job_id) as book:
+            book.is_traced |= ends_trace
             for signer in liars:
                 invitations.revoke_key(self._db, signer)
                 position = book.positions.get(signer, Position(""))

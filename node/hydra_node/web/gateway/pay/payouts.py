@@ -11,10 +11,9 @@ from typing import NoReturn
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.amounts import pluralize
-from hydra_node.chain.bindings.events import Accused, TrainerBanned
+from hydra_node.chain.bindings.events import Accused, JobEnded
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rewards import claim
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
@@ -23,7 +22,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
+from hydra_node.protocol.jobs.accusation_outcome import convictions
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
@@ -83,12 +82,12 @@ class Payouts:
         """Bring the book of every job up to date with the chain. Blocking, and safe to repeat."""
         for job_id, book in self._ledger.books().items():
             self._client.history.refresh()
-            ended_at = job_state(self._client.history, job_id).ended_at
-            if not ended_at:
-                self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, book))
+            # Closing cannot be undone, so it waits until no reorganization can revive the job.
+            ended = self._client.history.find(JobEnded, job_id=job_id, final=True)
+            self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, book))
             # After the end has been read, so that no accusation can slip in between.
             is_traced = self._trace_conviction(job_id, book)
-            if ended_at and (is_traced or chain_time(self._client.rpc) > ended_at + TRACE_SECONDS):
+            if ended and (is_traced or chain_time(self._client.rpc) > ended[0].timestamp + TRACE_SECONDS):
                 self._try(f"close job {job_id}", partial(self._close, job_id))
 
     def send_payments(self) -> None:
@@ -135,23 +134,24 @@ class Payouts:
             self._ledger.certify(job_id, paid_samples)
 
     def _trace_conviction(self, job_id: int, book: JobBook) -> bool:
-        """If the gateway has been convicted, trace every accusation that may be the cause. Return if none is left."""
+        """Trace the accusation that has slashed the gateway, if any. Return False if that remains to be done.
+
+        No other accusation is read: anybody can name a file that is forged, or that never arrives.
+        """
         history = self._client.history
         wallet = self._client.address
-        is_expelled = wallet in head_of(history, job_id).expelled
-        if not is_expelled and not history.find(TrainerBanned, job_id=job_id, trainer=wallet):
+        accused = convictions(history, job_id).get(wallet)
+        is_convicted = accused is not None or wallet in head_of(history, job_id).expelled
+        if is_convicted and not book.is_convicted:
+            self._ledger.mark_convicted(job_id)
+        if accused is None or book.is_traced:
             return True
-        is_traced = True
-        for accused in history.find(Accused, job_id=job_id):
-            if accused.number not in book.traced and outcome_of(history, accused) is not AccusationOutcome.DISMISSED:
-                purpose = f"trace accusation {accused.number} of job {job_id}"
-                is_traced &= self._try(purpose, partial(self._trace, accused))
-        return is_traced
+        return self._try(f"trace the conviction in job {job_id}", partial(self._trace, accused))
 
     def _trace(self, accused: Accused) -> None:
         job = self.keep_inputs(accused.job_id)
         liars = trace(self._host.ipfs, self._ledger, job, self._host.peer_id, accused.cid)
-        self._ledger.forfeit(job.job_id, liars, accused.number)
+        self._ledger.forfeit(job.job_id, liars, ends_trace=True)
         for signer in sorted(liars):
             self._traced_jobs.add(job.job_id)
             text = f"job {job.job_id}: browser {signer} caused the false step; it is banned and forfeits its bond"
