@@ -29,11 +29,12 @@ from hydra_node.web.gateway.protocol import Answer, Assignment, result_digest
 from hydra_node.web.gateway.schedule import WINDOW, Pace
 
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
-MAX_WAVE_BYTES = 1 << 30
+MAX_WAVE_BYTES = 1 << 29
 MAX_WAVE = 256
 USUAL_CHECK_RATE = 0.05
 TRIAL_PAUSE_SECONDS = 2.0  # before a device without work is measured again; it doubles each time
 MAX_TRIAL_PAUSE_SECONDS = 600.0
+LEDGER_RETRY_SECONDS = 60.0
 _log = logging.getLogger(__name__)
 
 
@@ -59,6 +60,7 @@ class Idleness(StrEnum):
     TOO_SLOW = "This job's steps end before this device could deliver. It is measured again from time to time."
     NOT_ITS_TURN = "Devices without a full bond take turns. With an invitation, this one would work in every step."
     NOT_ADMITTED = "This job takes no more new devices from here. Ask the gateway's operator for an invitation."
+    NO_LEDGER = "The gateway cannot record work at the moment."
 
 
 class _Sent(NamedTuple):
@@ -176,6 +178,7 @@ class BrowserPool:
         self._wave: _Wave | None = None
         self._own_pace = 0.0  # seconds for an operation
         self._newcomer_budget = 0.0  # a token bucket, in expected checks
+        self._paused_until = 0.0
 
     def connect(self, browser: Browser) -> None:
         """Offer work to a browser from the next gradient on. It replaces an earlier connection with the same key."""
@@ -189,7 +192,8 @@ class BrowserPool:
             if self.browsers.get(browser.visitor.signer) is browser:
                 del self.browsers[browser.visitor.signer]
             wave = self._wave
-            if wave is not None and wave.standings.pop(browser, None):
+            if wave is not None and browser in wave.standings:
+                del wave.standings[browser]
                 numbers = [sent.number for sent in browser.held if sent.number in wave.outstanding]
                 wave.unassigned[:0] = [wave.outstanding.pop(number) for number in numbers]
 
@@ -231,9 +235,7 @@ class BrowserPool:
                 self._ledger.record(self._job_id, step, _work_in(wave))
             except sqlite3.Error as error:
                 # A result without a record could not be traced, so none is used.
-                _log.warning("cannot write the browsers' ledger (%s), so they are disconnected", error)
-                for signer in list(self.browsers):
-                    self._expel(signer, "The gateway cannot record work at the moment.")
+                self._pause(error)
                 for task in tasks:
                     task.answer = None
             for task in tasks:
@@ -241,6 +243,14 @@ class BrowserPool:
                     yield task.answer.gradient
                 else:
                     yield task.own or model.micro_gradient(task.batch)
+
+    def _pause(self, error: sqlite3.Error) -> None:
+        """Give out no work for a while, since it could not be paid. Browsers stay connected."""
+        if self._clock() >= self._paused_until:
+            _log.warning("cannot write the browsers' ledger (%s), so they get no work for now", error)
+        self._paused_until = self._clock() + LEDGER_RETRY_SECONDS
+        for browser in list(self.browsers.values()):
+            browser.idleness = Idleness.NO_LEDGER
 
     def _run(self, wave: _Wave, model: Model) -> None:
         try:
@@ -257,6 +267,8 @@ class BrowserPool:
         """Fix each browser's standing, and send the first assignments."""
         with self._lock:
             connected = list(self.browsers.values())
+        if not connected or self._clock() < self._paused_until:
+            return
         backing = self._ledger.pledge(self._job_id, [each.visitor for each in connected])
         self._random.shuffle(connected)
         samples = max(task.batch.samples for task in wave.tasks)

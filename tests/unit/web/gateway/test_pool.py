@@ -205,7 +205,14 @@ def test_no_result_is_used_that_the_ledger_could_not_record(ledger: Ledger) -> N
     liar.behavior = double
     with patch.object(ledger, "record", side_effect=sqlite3.OperationalError("database or disk is full")):
         assert all(scene.train(1))
-    assert "cannot record" in liar.rejected
+        assigned = liar.assigned
+        assert all(scene.train(3))
+    assert (liar.assigned, liar.browser.idleness) == (assigned, Idleness.NO_LEDGER)
+
+    earned = scene.earned(liar)
+    liar.behavior = lambda result: result
+    scene.train(5)
+    assert scene.earned(liar) > earned, "a phone must not stop for the night"
 
 
 def test_a_gradient_of_several_waves_has_the_same_bits(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
