@@ -1,6 +1,7 @@
 """Programs as `job create --browsers` plans them, with random samples, to compare a browser with the CPU executor."""
 
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -70,7 +71,8 @@ def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:
     buckets = (length // 2, length)
     if recipe.task is Task.CAUSAL_LM:
         feeds = [tokens, tokens.replace(name="label", padding=IGNORE_INDEX)]
-        return _program(folder, module, LanguageModeling.loss, feeds, micro_batch=micro_batch, buckets=buckets)
+        loss = partial(LanguageModeling.loss, for_phones=True)
+        return _program(folder, module, loss, feeds, micro_batch=micro_batch, buckets=buckets)
     feeds = [tokens, _LABEL]
     return _program(folder, module, TextClassification.loss, feeds, micro_batch=micro_batch, buckets=buckets)
 

@@ -15,7 +15,7 @@ PHONE_BYTES = 700_000_000
 MAX_BYTES = 3 << 30
 """The most on any device. WebAssembly has addresses of 32 bits."""
 
-_PAGE_BYTES = 160_000_000  # the browser's process, the page and its threads
+_PAGE_BYTES = 200_000_000  # the browser's process, the page and its threads
 _MESSAGE_COPIES = 4  # of the parameters or the gradient, on their way or awaiting garbage collection
 
 

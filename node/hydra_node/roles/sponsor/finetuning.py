@@ -102,7 +102,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     method = "from scratch" if from_scratch else recipe.describe()
     return Draft(
         module=module,
-        loss=preprocessor.loss,
+        loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
         schedule=schedule(options, defaults, split.size, split.held_out, count_trainable(module)),

@@ -173,6 +173,10 @@ def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
     for _ in range(2):
         torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, targets), token_loss(logits, targets))
     assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
+    heights.clear()
+    for_phones = vocabulary.next_token_loss(model, tokens, targets, for_phones=True)
+    torch.testing.assert_close(for_phones, token_loss(logits, targets))
+    assert max(heights) == 4
 
 
 def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monkeypatch):

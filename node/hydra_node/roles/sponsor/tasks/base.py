@@ -55,6 +55,10 @@ class Preprocessor(ABC):
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
         """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
 
+    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        """Like `loss`, in a form that takes less memory, if the task has one."""
+        return self.loss(model, batch)
+
     def fingerprints(self, samples: Sequence[Row]) -> list[int]:
         """Return the `inputs` of an `EncodedRow` with these samples, by which its copies are recognized."""
         return [fingerprint(sample["input"]) for sample in samples]

@@ -78,10 +78,13 @@ class LanguageModeling(TextPreprocessor):
         return token_label_feed(len(self.model.get_output_embeddings().weight))
 
     @staticmethod
-    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
+    def loss(model: Any, batch: Batch, *, for_phones: bool = False) -> dict[str, Tensor]:
         """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
         next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
-        return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens)
+        return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, for_phones=for_phones)
+
+    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        return self.loss(model, batch, for_phones=True)
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""

@@ -17,9 +17,11 @@ from hydra_node.roles.sponsor.draft import token_loss
 CHUNK_TOKENS = 256
 """With fewer, quantizing the output layer again for each chunk would take a noticeable part of the time."""
 MAX_WHOLE_LOGITS = 1 << 24
+PHONE_DIVISOR = 2
+"""Divides both limits in a job for browsers, where the logits would otherwise take a third of a tab's memory."""
 
 
-def next_token_loss(model: Any, tokens: Tensor, targets: Tensor) -> dict[str, Tensor]:
+def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, *, for_phones: bool = False) -> dict[str, Tensor]:
     """Return the `token_loss` of a causal language model.
 
     Padding must follow each text. No token attends to later ones, so the model then needs no mask. That leaves its
@@ -29,9 +31,12 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor) -> dict[str, Te
         model: A transformers model, possibly with adapters.
         tokens: The input IDs (B, length).
         targets: The token that follows each of them, or IGNORE_INDEX (B, length).
+        for_phones: Whether to use smaller chunks.
     """
     vocabulary = len(model.get_output_embeddings().weight)
-    if tokens.numel() <= CHUNK_TOKENS or tokens.numel() * vocabulary <= MAX_WHOLE_LOGITS:
+    divisor = PHONE_DIVISOR if for_phones else 1
+    chunk_tokens = CHUNK_TOKENS // divisor
+    if tokens.numel() <= chunk_tokens or tokens.numel() * vocabulary <= MAX_WHOLE_LOGITS // divisor:
         return token_loss(model(input_ids=tokens, use_cache=False).logits, targets)
 
     # Architectures scale or cap their logits in their own ways. So the model itself is called for each chunk, with a
@@ -47,14 +52,14 @@ def next_token_loss(model: Any, tokens: Tensor, targets: Tensor) -> dict[str, Te
             if not hasattr(whole, "last_hidden_state"):  # `get_decoder` found the output layer, or the model
                 return whole
             outputs.append(whole)
-            chunks.extend(torch.split(whole.last_hidden_state.flatten(0, 1), CHUNK_TOKENS))
+            chunks.extend(torch.split(whole.last_hidden_state.flatten(0, 1), chunk_tokens))
         output = copy.copy(outputs[0])
         output.last_hidden_state = chunks.pop(0).unsqueeze(0)
         return output
 
     scores = []
     with _replacing_forward(decoder, next_chunk):
-        for chunk_targets in torch.split(targets.reshape(-1, 1), CHUNK_TOKENS):
+        for chunk_targets in torch.split(targets.reshape(-1, 1), chunk_tokens):
             logits = model(input_ids=tokens, use_cache=False).logits
             if not outputs:  # this architecture calls no decoder as a whole
                 return token_loss(logits, targets)
