@@ -39,5 +39,10 @@ def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float) -> str:
         f"phone on 10 Mbit/s {first_result:,.2f} s for its first ({decimal(vector_bytes)} each way)"
     )
     if alone < MIN_USEFUL_SPEEDUP * first_result:
-        return f"{facts}, so such phones cannot help: raise --batch, or train fewer weights (--lora, --head-only)"
+        remedies = ["raise --batch"]
+        if spec.min_trainers > 1:
+            remedies.append("lower --min-trainers")
+        if spec.provenance.model:  # built-in networks and a sponsor's own modules have no adapters
+            remedies.append("train fewer weights (--lora)")
+        return f"{facts}, so such phones cannot help: {', or '.join(remedies)}"
     return f"{facts}, so enough such phones make it up to {alone / first_result:.1f} times as fast"

@@ -94,6 +94,11 @@ def test_a_sponsor_is_told_whether_phones_can_help(parameters: int, verdict: str
     assert verdict in phones.describe(spec, micro_batch=16, samples_per_s=50)
 
 
+def test_the_advice_for_phones_names_only_options_that_apply() -> None:
+    spec = SPEC.replace(parameters=20_000_000, min_trainers=1)
+    assert phones.describe(spec, micro_batch=16, samples_per_s=50).endswith("cannot help: raise --batch")
+
+
 def test_throughput_includes_the_inner_optimizer() -> None:
     """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
     program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
