@@ -172,6 +172,15 @@ async def test_one_tap_lasts_through_a_reload_a_restart_and_the_next_job(
         await expect(phone.page.get_by_role("button", name="Start computing")).to_be_visible(timeout=TIMEOUT_MS)
 
 
+async def test_a_stranger_can_start_before_there_is_a_job(phone: Phone) -> None:
+    await phone.page.route("**/compute/offer", lambda to: to.fulfill(body="null"))
+    async with phone.gateway(trains=False):
+        await phone.start()
+        await phone.shows("#compute-status", "No job is ready")
+        await phone.page.unroute_all()
+        await phone.shows("#compute-status", "Waiting for samples")
+
+
 async def test_it_resumes_after_a_stalled_download_a_broken_one_and_a_silent_socket(phone: Phone) -> None:
     page = phone.page
     held = asyncio.Queue[Route]()
@@ -294,7 +303,7 @@ async def test_an_invitation_is_redeemed_by_a_tap_and_serves_one_key(phone: Phon
         await page.goto(link)
         await expect(page).to_have_url(phone.url)
         await page.reload()
-        await phone.shows("#compute-account", "held back as a bond")
+        await phone.shows("#compute-account", "With an invitation, you normally need no bond")
         with gateway.ledger.transaction() as db:
             assert invitations.listed(db)[0].state is invitations.InvitationState.UNUSED
         await phone.tap("Start computing")
@@ -305,7 +314,8 @@ async def test_an_invitation_is_redeemed_by_a_tap_and_serves_one_key(phone: Phon
         await page.reload()
         await page.goto(link)
         await phone.tap("Start computing")
-        await phone.shows("#compute-status", "used on another device")
+        await phone.shows("#compute-status", "used in another browser")
+        await phone.shows("#compute-account", "held back as a bond")
         await phone.tap("Start computing")
         await phone.shows("#compute-status", "Waiting for samples")
 

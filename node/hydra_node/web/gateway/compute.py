@@ -82,15 +82,23 @@ class ComputeService:
         ledger: The gateway's books.
         options: Its terms.
         keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
+        trains: Whether the gateway takes jobs. If not, it only serves the accounts from earlier ones.
     """
 
     def __init__(
-        self, client: ChainClient, ledger: Ledger, options: ComputeOptions, keep_inputs: Callable[[int], object]
+        self,
+        client: ChainClient,
+        ledger: Ledger,
+        options: ComputeOptions,
+        keep_inputs: Callable[[int], object],
+        *,
+        trains: bool = True,
     ) -> None:
         self._client = client
         self._ledger = ledger
         self._options = options
         self._keep_inputs = keep_inputs
+        self._trains = trains
         self._offer: _Offer | None = None
         self._greeting_turn = asyncio.Lock()  # or a flood would take the threads and the ledger from the trainer
 
@@ -99,7 +107,7 @@ class ComputeService:
             web.get("/compute/offer", self._describe),
             web.get("/compute/files/{name}", self._file, allow_head=False),
             web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
-            *AccountApi(self._client, self._ledger, self._why_idle).routes(),
+            *AccountApi(self._client, self._ledger, self._why_idle, trains=self._trains).routes(),
         ]
 
     def admit(self, spec: TrainingSpec) -> None:

@@ -12,6 +12,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.web.gateway.pay import invitations
 from hydra_node.web.gateway.pay.invitations import Invitation
 from hydra_node.web.gateway.pay.ledger import Ledger, ledger_path
+from hydra_node.web.gateway.server import is_loopback
 
 DEFAULT_CAP = "1000"  # tokens, which covers any job with the default reward
 MAX_AT_ONCE = 256
@@ -37,6 +38,12 @@ class GatewayDevices:
             raise InvalidOptionError(f"cannot invite {count} devices", expected=f"1 to {MAX_AT_ONCE}")
         currency = self._session.reader.currency
         wei = positive_amount(cap, currency)
+        with self._transaction() as db:
+            url = invitations.page_url(db)
+        if is_loopback(url):
+            self._session.note(
+                f"only this computer can open {url}; for phones, first restart the gateway with --web 0.0.0.0:8480"
+            )
         self._session.confirm(
             f"Vouch for {pluralize(count, 'device')} with {currency.format(wei)} each?"
             " An invited device that lies can cost you a job's stake, and you get nothing back."
@@ -45,7 +52,7 @@ class GatewayDevices:
             return [invitations.create(db, wei) for _ in range(count)]
 
     def invitations(self) -> list[Invitation]:
-        """Return all invitations, without their links."""
+        """Return all invitations, without their links. Raises HydraError if this wallet has never run a gateway."""
         with self._transaction() as db:
             return invitations.listed(db)
 
@@ -58,4 +65,5 @@ class GatewayDevices:
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         path = ledger_path(self._session.reader, Node(self._session).folder)
         with Ledger.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
+            invitations.page_url(db)  # or a mistyped wallet would seem to have no invitations
             yield db

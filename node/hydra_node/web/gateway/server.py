@@ -57,3 +57,8 @@ def link(host: str, port: int, *, secure: bool) -> str:
     scheme = "https" if secure else "http"
     name = f"[{host}]" if ":" in host else host
     return f"{scheme}://{name}:{port}/"
+
+
+def is_loopback(url: str) -> bool:
+    """Return whether only this computer can open a `link`."""
+    return "://127." in url or "://[::1]" in url

@@ -29,7 +29,7 @@ from hydra_node.web.gateway.pay.ledger import Ledger, ledger_path
 from hydra_node.web.gateway.pay.payouts import Payouts
 from hydra_node.web.gateway.pool import ComputeOptions
 from hydra_node.web.gateway.relayer import Relayer
-from hydra_node.web.gateway.server import Gateway, link, load_certificate
+from hydra_node.web.gateway.server import Gateway, is_loopback, link, load_certificate
 
 MIN_PAYOUT = "0.001"
 
@@ -100,12 +100,13 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
     least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
+    trains = bool(stake or options.job)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate, options.newcomer_share)
     ledger_file = ledger_path(chain, node.folder)
 
     async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
         trainer = TrainerOptions(node.folder / "training", options.job, stake, follow=not options.job, remote=compute)
-        while stake or options.job:
+        while trains:
             try:
                 await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
             except BannedError as error:
@@ -127,7 +128,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
             Relayer(host, chain, budget, options.campaigns).running() as relayer,
         ):
             payouts = Payouts(chain, host, ledger, report)
-            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs)
+            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
             routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
             server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
             async with server.running(address, port, tls) as chosen:
@@ -135,10 +136,12 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
                 with ledger.transaction() as db:
                     invitations.remember_page(db, url)
                 text = f"press Ctrl-C to stop; the gateway is at {url}"
-                if "://127." in url or "://[::1]" in url:
+                if is_loopback(url):
                     text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
-                if stake or options.job:
+                if trains:
                     text += "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
+                else:
+                    text += "\nit only collects data; to train with browsers too, pass --stake"
                 report(GatewayStarted(text, url, chosen, str(host.address)))
                 await race(work(host, compute, payouts, me, report), payouts.run())
 

@@ -164,6 +164,14 @@ def test_an_invitation_serves_one_key_up_to_its_cap_until_it_is_revoked(ledger: 
     assert backing(ledger, 2, ANN) == LIABILITY - 600
 
 
+def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: Ledger) -> None:
+    invite(ledger, ANN.signer, 600)
+    invite(ledger, ANN.signer, 600)
+    with ledger.transaction() as db:
+        invitations.revoke(db, 1)
+    assert backing(ledger, 1, ANN) == 0
+
+
 def test_a_reopened_ledger_keeps_its_terms_its_digests_and_its_bans(tmp_path: Path) -> None:
     path = tmp_path / "ledgers" / "ledger.sqlite"
     terms = WageTerms(10**30 + 1, 10**40 + 1, 1000)

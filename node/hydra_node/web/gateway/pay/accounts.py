@@ -37,12 +37,14 @@ class AccountApi:
         client: Chain client with the gateway's wallet, which signs the receipts.
         ledger: The gateway's books.
         why_idle: Returns why a key's browser gets no work, or an empty string.
+        trains: Whether the gateway takes jobs, so that a visitor can wait for one.
     """
 
-    def __init__(self, client: ChainClient, ledger: Ledger, why_idle: Callable[[str], str]) -> None:
+    def __init__(self, client: ChainClient, ledger: Ledger, why_idle: Callable[[str], str], *, trains: bool) -> None:
         self._client = client
         self._ledger = ledger
         self._why_idle = why_idle
+        self._trains = trains
         self._sign = lru_cache(maxsize=_CACHED_RECEIPTS)(client.sign_message)
         # Anybody can ask. One at a time, they neither use up the threads nor queue for the ledger ahead of a step.
         self._turn = asyncio.Lock()
@@ -95,6 +97,7 @@ class AccountApi:
         return {
             "gateway": client.address.lower(),
             "currency": msgspec.to_builtins(client.currency),
+            "trains": self._trains,
             "samples": account.samples,
             "pending_wei": str(statement.pending),
             "locked_wei": str(statement.locked),

@@ -54,24 +54,30 @@ def remember_page(db: sqlite3.Connection, url: str) -> None:
     db.execute("INSERT INTO page VALUES (?)", (url,))
 
 
-def create(db: sqlite3.Connection, cap: int) -> Invitation:
-    """Make an invitation that vouches for `cap` wei. Raises HydraError if the gateway has never run."""
+def page_url(db: sqlite3.Connection) -> str:
+    """Return the URL at which the gateway last served. Raises HydraError if the gateway has never run."""
     page = db.execute("SELECT url FROM page").fetchone()
     if page is None:
         remedy = "start `hydra-node gateway` first, with the same --wallet and --data-dir"
         raise HydraError("this wallet has not run a gateway on this network", remedy=remedy)
+    return str(page[0])
+
+
+def create(db: sqlite3.Connection, cap: int) -> Invitation:
+    """Make an invitation that vouches for `cap` wei. Raises HydraError if the gateway has never run."""
+    url = page_url(db)
     secret = secrets.token_hex(16)
     number = db.execute("INSERT INTO invitations (secret_hash, cap) VALUES (?, ?)", (_hash(secret), str(cap))).lastrowid
     assert number is not None
     # Browsers do not send a fragment, so the secret stays out of a proxy's log.
-    return Invitation(number, cap, link=f"{page[0]}#invitation={secret}")
+    return Invitation(number, cap, link=f"{url}#invitation={secret}")
 
 
 def redeem(db: sqlite3.Connection, secret: str, signer: str) -> None:
     """Bind an invitation to a key. Safe to repeat. Raises HydraError, with a sentence for the visitor."""
     update = "UPDATE invitations SET signer = ? WHERE secret_hash = ? AND signer IN ('', ?) AND NOT revoked"
     if not db.execute(update, (signer, _hash(secret), signer)).rowcount:
-        raise HydraError("This invitation was used on another device, or is not valid. Ask for a new one.")
+        raise HydraError("This invitation was used in another browser, or is revoked or incomplete. Ask for a new one.")
 
 
 def vouched(db: sqlite3.Connection, signer: str) -> int:
@@ -82,8 +88,11 @@ def vouched(db: sqlite3.Connection, signer: str) -> int:
 
 def revoke(db: sqlite3.Connection, number: int) -> None:
     """End an invitation. A device that has used it keeps its pay, and goes on as a stranger. Raises HydraError."""
-    if all(each.number != number for each in listed(db)):
+    invitation = next((each for each in listed(db) if each.number == number), None)
+    if invitation is None:
         raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node device list")
+    if invitation.state is InvitationState.USED:
+        revoke_key(db, invitation.signer)  # a device that has opened two links would otherwise stay trusted
     db.execute("UPDATE invitations SET revoked = 1 WHERE number = ?", (number,))
 
 

@@ -4,6 +4,7 @@ import { tokens } from "../amounts.js";
 import { at, showFacts, showText } from "../dom.js";
 import { getJson, postJson } from "../request.js";
 import { sampleCount } from "./format.js";
+import { hasInvitation } from "./invitation.js";
 import { hasReceipts } from "./receipts.js";
 
 const HELD_BACK =
@@ -55,5 +56,6 @@ function standing({ banned, leaving, invited }, held) {
   if (banned) return "This device returned a false result, so its held-back pay is forfeited.";
   if (leaving && held > 0n) return "You are leaving: the rest is sent as each job ends, even if you close this page.";
   if (invited) return "This device is invited, so it normally needs no bond and is paid as each job ends.";
+  if (hasInvitation()) return "With an invitation, you normally need no bond and are paid as each job ends.";
   return HELD_BACK;
 }

@@ -15,7 +15,7 @@ export function showOffer(offer) {
 
 /** Return why this device cannot take an offer, or "" if it can. */
 export function obstacle(offer) {
-  if (!offer) return "No job is ready for browsers. A new one appears here by itself.";
+  if (!offer) return "No job is ready for browsers. Once started, this page takes the next one by itself.";
   const isModern = globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream;
   if (!isModern) return "This browser is too old to compute.";
   const needed = offer.summary.memory_bytes;

@@ -158,9 +158,14 @@ export class ComputeSection {
     return `Paused at your data limit until ${moment(seconds)}. Raise the limit to go on.`;
   }
 
+  #obstacle() {
+    if (this.#account?.trains === false) return "This gateway does not train. Its operator must start it with --stake.";
+    return obstacle(this.#offer);
+  }
+
   #status() {
-    if (!isStarted()) return this.#failure || obstacle(this.#offer);
-    const hindrance = this.#pauseReason() || obstacle(this.#offer);
+    if (!isStarted()) return this.#failure || this.#obstacle();
+    const hindrance = this.#pauseReason() || this.#obstacle();
     if (hindrance) return hindrance;
     const { stage, reason } = this.#job;
     const isConnected = stage === Stage.WAITING || stage === Stage.COMPUTING;
@@ -170,8 +175,9 @@ export class ComputeSection {
 
   #show() {
     // A gateway that only collects data never shows the section.
+    const hasWork = this.#offer || this.#account?.trains;
     const hasHistory = this.#account?.samples > 0 || this.#account?.invited || hasReceipts();
-    if (this.#offer || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
+    if (hasWork || isStarted() || hasInvitation() || hasHistory) at("compute").hidden = false;
     at("compute-invitation").hidden = !hasInvitation();
     at("compute-night").hidden = !isStarted();
     at("compute-progress").hidden = this.#job?.stage !== Stage.LOADING;
