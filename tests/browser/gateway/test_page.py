@@ -338,6 +338,7 @@ async def test_a_visitor_leaves_with_the_bond_and_keeps_the_highest_valid_receip
         await phone.tap("Save the address")
         await phone.tap("Leave with my pay")
         await phone.shows("#compute-account", "Being sent")
+        await phone.shows("#compute-account", "nothing is held back")
         await phone.shows("#compute-button", "Start computing")
         assert [(each.address, each.wei) for each in ledger.payments()] == [(PAYOUT, wage)]
         await phone.check_layout("left")

@@ -57,5 +57,6 @@ function standing({ banned, leaving, invited }, held) {
   if (leaving && held > 0n) return "You are leaving: the rest is sent as each job ends, even if you close this page.";
   if (invited) return "This device is invited, so it normally needs no bond and is paid as each job ends.";
   if (hasInvitation()) return "With an invitation, you normally need no bond and are paid as each job ends.";
+  if (leaving) return "You have left, and nothing is held back. If you start again, you earn a new bond first.";
   return HELD_BACK;
 }
