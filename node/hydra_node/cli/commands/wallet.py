@@ -4,6 +4,7 @@ import sys
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
@@ -40,6 +41,18 @@ def list_(keystore: KeystoreOptions, output: Output) -> None:
         sys.stderr.write(f"{path} is not a valid keystore\n")
 
 
+class _PageBackup(msgspec.Struct, rename="camel"):
+    private_key: str
+
+
+def _key_in_backup(text: str) -> str | None:
+    """Return the private key, if the text is what **Back up key** saves on a gateway's page."""
+    try:
+        return msgspec.json.decode(text, type=_PageBackup).private_key
+    except (msgspec.DecodeError, RecursionError, UnicodeError):
+        return None
+
+
 def import_(
     name: NameArgument,
     key_file: Annotated[Path | None, typer.Option(help="Hex private key or JSON keystore. Default: prompt.")] = None,
@@ -63,6 +76,7 @@ def import_(
     store.check_free(name)
     file = key_file or mnemonic_file
     secret = read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
+    secret = _key_in_backup(secret) or secret
     is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
     if account and not is_phrase:
         raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")
