@@ -410,7 +410,8 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
     if check.frozen_batch_norms:
         lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
     if spec.browsers:
-        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s)
+        sample_bytes = sum(tensor.nbytes for tensor in plan.examples.tensors.values()) / len(plan.examples)
+        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s, sample_bytes)
     if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
         lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
     return lines

@@ -28,15 +28,22 @@ def max_rows(share: float) -> int:
     return max(1, int(share / MIN_MICRO_BATCHES))
 
 
-def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float) -> str:
-    """Tell a sponsor how much phones can help, given the most samples in a micro-batch and the speed of one core."""
+def describe(spec: TrainingSpec, micro_batch: int, samples_per_s: float, sample_bytes: float = 0.0) -> str:
+    """Tell a sponsor how much phones can help.
+
+    Args:
+        spec: The job.
+        micro_batch: The most samples in a micro-batch.
+        samples_per_s: The speed of one core.
+        sample_bytes: The size of a sample, which matters for photos.
+    """
     share = spec.global_batch / spec.inner_steps / spec.min_trainers
     alone = share / samples_per_s
-    vector_bytes = 4 * spec.parameters
-    first_result = 2 * vector_bytes / LINK_SPEED + micro_batch / samples_per_s / RELATIVE_SPEED
+    traffic = round(2 * 4 * spec.parameters + micro_batch * sample_bytes)
+    first_result = traffic / LINK_SPEED + micro_batch / samples_per_s / RELATIVE_SPEED
     facts = (
         f"a gateway's core takes {alone:,.2f} s for its {math.ceil(share / micro_batch)} or more micro-batches, and a "
-        f"phone on 10 Mbit/s {first_result:,.2f} s for its first ({decimal(vector_bytes)} each way)"
+        f"phone on 10 Mbit/s {first_result:,.2f} s for its first ({decimal(traffic)} of traffic)"
     )
     if alone < MIN_USEFUL_SPEEDUP * first_result:
         remedies = ["raise --batch"]

@@ -92,6 +92,7 @@ def test_a_job_for_browsers_has_the_largest_steps_that_its_data_allows(rows: int
 def test_a_sponsor_is_told_whether_phones_can_help(parameters: int, verdict: str) -> None:
     spec = SPEC.replace(parameters=parameters, global_batch=1000, min_trainers=2)
     assert verdict in phones.describe(spec, micro_batch=16, samples_per_s=50)
+    assert "cannot help" in phones.describe(spec, micro_batch=16, samples_per_s=50, sample_bytes=600_000)
 
 
 def test_the_advice_for_phones_names_only_options_that_apply() -> None:
