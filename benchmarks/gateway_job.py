@@ -46,7 +46,8 @@ async def measure(folder: Path, arguments: argparse.Namespace) -> dict[str, floa
         cluster.stall_seconds = WAIT_SECONDS
         await cluster.spawn(gateway, NODE, "gateway", "--web=127.0.0.1:0", "--stake", STAKE, "--yes")
         job = (f"--model={arguments.model}", f"--data={arguments.data}", f"--steps={arguments.steps}")
-        await cluster.open_job(*job, "--browsers", "--min-trainers=1", "--reward=100 HYDRA")
+        # With a lower stake, certificates would wait for the replays of a validator that has no core of its own.
+        await cluster.open_job(*job, "--browsers", "--min-trainers=1", "--reward=100 HYDRA", "--min-stake=600")
         link = await invitation_link(cluster, gateway)
 
         os.sched_setaffinity(0, {max(cores)})  # which Chromium inherits
@@ -89,7 +90,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder")
     parser.add_argument("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts")
-    parser.add_argument("--steps", type=int, default=30)
+    parser.add_argument("--steps", type=int, default=24)
     parser.add_argument("--json", type=Path, default=Path("build/bench-gateway_job.json"), help="result file")
     arguments = parser.parse_args()
     if arguments.data is None or not shutil.which("chromium"):

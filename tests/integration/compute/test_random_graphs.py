@@ -42,8 +42,12 @@ def test_the_fused_kernels_agree(expected, monkeypatch, threads):
 @pytest.fixture(scope="module")
 def download(expected):
     """A job that has the graphs as its self-test. Each runs in the memory that the previous ones have left behind."""
-    checks = (Check(f"seed {seed}", *random_graph(seed), expected[seed], cache_weights=seed % 2 == 0) for seed in SEEDS)
-    return prepare_download(browser_job.program(), checks)
+
+    def check(seed: int) -> Check:
+        graph, inputs, frozen = random_graph(seed)
+        return Check(f"seed {seed}", graph, inputs, frozen, expected[seed], cache_weights=seed % 2 == 0)
+
+    return prepare_download(browser_job.program(), map(check, SEEDS))
 
 
 @pytest.mark.timeout(900)

@@ -24,6 +24,7 @@ from hydra_node.compute.optim.optimizers import build_inner
 from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count
 from hydra_node.errors import HydraError
 
+MAX_TYPICAL_BATCH = 256  # a larger one has hardly less padding
 MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
 COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
@@ -131,11 +132,15 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
     model.gradient(samples.draw_first(spec, 1))  # the first call loads the kernels
     order = Sampler(spec.seed, len(samples))
     random = np.random.default_rng()
-    count = min(model.program.manifest.granularity, largest)
-    while True:
+
+    def draw(count: int) -> Samples:
         # The sponsor could put short samples at any positions that it can predict.
         positions = random.integers(spec.steps * spec.global_batch, size=count).tolist()
-        batch = samples.draw(order, [(position, position + 1) for position in positions])
+        return samples.draw(order, [(position, position + 1) for position in positions])
+
+    count = min(model.program.manifest.granularity, largest)
+    while True:
+        batch = draw(count)
         started = time.perf_counter()
         cpu_started = model.cpu_seconds()
         model.gradient(batch)
@@ -143,8 +148,16 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
         busy = max(time.perf_counter() - started, throttled)
         if busy >= MEASURE_SECONDS / 2 or count >= largest:
             busy *= max(1.0, _hidden_work(model.program, batch) / COST_TOLERANCE)
+            if spec.browsers and len(model.program.manifest.buckets) > 1:
+                # Such a job has shapes only for large batches, so the few samples that were timed are mostly padding.
+                typical = draw(min(_typical_inner_batch(spec), MAX_TYPICAL_BATCH))
+                busy *= _cost_per_sample(model.program, typical) / _cost_per_sample(model.program, batch)
             return 1 / max(busy / count + overhead, 1e-9)
         count = min(2 * count, largest)
+
+
+def _cost_per_sample(program: ProgramLayout, batch: Samples) -> float:
+    return sum(bucket.cost for bucket in program.buckets_of(batch)) / len(batch)
 
 
 def _hidden_work(program: ProgramLayout, batch: Samples) -> float:

@@ -140,6 +140,21 @@ def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkey
     assert speed <= 4.01 * 3 / 1000
 
 
+def test_the_large_shapes_of_a_job_for_browsers_do_not_make_it_look_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The timing ends after one sample, which takes as long as the 16 that fill a micro-batch."""
+    program = with_buckets(Bucket(length=4, rows=16, cost=10), Bucket(length=8, rows=1, cost=20))
+    program = with_spec(program, global_batch=256, min_trainers=1, browsers=True)
+    clock = 0.0
+
+    def gradient(samples: Samples) -> None:
+        nonlocal clock
+        clock += len(program.buckets_of(samples))
+
+    monkeypatch.setattr("time.perf_counter", lambda: clock)
+    model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
+    assert measure(model, LazySamples(30, lambda indices: texts(*[4] * len(indices)))) == pytest.approx(16)
+
+
 def test_a_validator_counts_the_empty_rows_of_a_step() -> None:
     program = with_spec(text_program(), global_batch=1)
     assert round(mean_operations(program, np.full(30, 8))) >= program.graphs[8].gradient.operations
