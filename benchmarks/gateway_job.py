@@ -9,15 +9,17 @@ whole steps, including any wait for the validator. `paid` is what the browser ha
 """
 
 import argparse
+import contextlib
 import os
 import shutil
 import statistics
 from pathlib import Path
 from typing import Any
 
+import psutil
 from playwright.async_api import async_playwright, expect
 
-from benchmarks.home_links import LOW_PRIORITY, screen
+from benchmarks.home_links import screen
 from benchmarks.support import result
 from examples.demo import workspace
 from examples.demo.cluster import NODE, STAKE, Cluster, Node
@@ -34,15 +36,33 @@ async def invitation_link(cluster: Cluster, gateway: Node) -> str:
     return str((await cluster.event(operator.name, "invitation"))["link"])
 
 
+def make_bystanders_yield(gateway: Node) -> None:
+    """Lower the priority of all other nodes and their sandboxes, which would really run on other machines."""
+    for process in psutil.Process().children():
+        with contextlib.suppress(psutil.NoSuchProcess, FileNotFoundError):
+            is_node = any(word.startswith("hydra_") for word in process.cmdline())
+            if is_node and process.environ().get("HYDRA_WALLET") != gateway.name:
+                for each in (process, *process.children(recursive=True)):
+                    each.nice(19)
+                    # Each has a session of its own, and Linux may share the processor among sessions first.
+                    with contextlib.suppress(FileNotFoundError, BlockingIOError):
+                        Path(f"/proc/{each.pid}/autogroup").write_text("19", encoding="ascii")
+
+
 async def measure(folder: Path, arguments: argparse.Namespace) -> dict[str, float]:
     cores = os.sched_getaffinity(0)
     gateway = Node("gateway", wrapper=("taskset", "--cpu-list", str(min(cores))))
-    validator = Node("validator", wrapper=LOW_PRIORITY)
+    validator = Node("validator")
 
     def steps() -> list[Any]:
         return [event for event in cluster[gateway.name].events if event["event"] == "step"]
 
-    async with Cluster.start(folder, [], [validator], screen.event, others=[gateway.name]) as cluster:
+    def observe(name: str, event: Any) -> None:
+        screen.event(name, event)
+        if event["event"] == "step":
+            make_bystanders_yield(gateway)
+
+    async with Cluster.start(folder, [], [validator], observe, others=[gateway.name]) as cluster:
         cluster.stall_seconds = WAIT_SECONDS
         await cluster.spawn(gateway, NODE, "gateway", "--web=127.0.0.1:0", "--stake", STAKE, "--yes")
         job = (f"--model={arguments.model}", f"--data={arguments.data}", f"--steps={arguments.steps}")
@@ -90,7 +110,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--model", default="sentence-transformers/all-MiniLM-L6-v2", help="hub name or folder")
     parser.add_argument("--data", type=Path, default=find(SUPPORT_REQUESTS), help="labeled texts")
-    parser.add_argument("--steps", type=int, default=24)
+    parser.add_argument("--steps", type=int, default=30)
     parser.add_argument("--json", type=Path, default=Path("build/bench-gateway_job.json"), help="result file")
     arguments = parser.parse_args()
     if arguments.data is None or not shutil.which("chromium"):
