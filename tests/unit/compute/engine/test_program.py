@@ -152,7 +152,7 @@ def test_the_large_shapes_of_a_job_for_browsers_do_not_make_it_look_slow(monkeyp
 
     monkeypatch.setattr("time.perf_counter", lambda: clock)
     model = cast(FlatModel, SimpleNamespace(program=program, gradient=gradient, cpu_seconds=lambda: clock))
-    assert measure(model, LazySamples(30, lambda indices: texts(*[4] * len(indices)))) == pytest.approx(16)
+    assert measure(model, LazySamples(30, lambda indices: texts(4).take(0 * indices))) == pytest.approx(16)
 
 
 def test_a_validator_counts_the_empty_rows_of_a_step() -> None:

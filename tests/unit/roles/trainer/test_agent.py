@@ -110,7 +110,7 @@ async def interrupt(
     return dict(events.get_nowait() for _ in range(events.qsize()))
 
 
-@pytest.mark.parametrize(("follow", "hint"), [(False, "command with --job 7 before"), (True, "command before")])
+@pytest.mark.parametrize(("follow", "hint"), [(False, "trainer with --job 7 before"), (True, "trainer before")])
 async def test_the_resume_hint_names_the_job(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, follow: bool, hint: str
 ) -> None:
