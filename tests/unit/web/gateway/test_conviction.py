@@ -12,7 +12,9 @@ import pytest
 from harness.virtual_phones import invite, visitor
 from hydra_node.chain.bindings import events
 from hydra_node.chain.events.base import Event
+from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
+from hydra_node.protocol import settlements
 from hydra_node.web.gateway.pay import payouts
 from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger, Work
@@ -149,9 +151,9 @@ async def test_validators_keep_a_few_files_that_convicted(
     client = MagicMock(history=history, sender=None)
     services = MagicMock(watch=MagicMock(find=history.find, next_update=next_update, client=client))
     services.host.store.pins = lambda: pins
-    monkeypatch.setattr(judge.tags, "read", lambda _, pin: (pin, None))
-    monkeypatch.setattr(judge.tags, "discard", lambda _, matches: pins.difference_update(filter(matches, files)))
+    monkeypatch.setattr(tags, "read", lambda _, pin: (pin, None))
+    monkeypatch.setattr(tags, "discard", lambda _, matches: pins.difference_update(filter(matches, files)))
     monkeypatch.setattr(judge, "journal_of", lambda *_: SimpleNamespace(folder=tmp_path / "job" / "journal"))
-    monkeypatch.setattr(judge.settlements, "settled_rounds", lambda *_: [])
+    monkeypatch.setattr(settlements, "settled_rounds", lambda *_: [])
     await judge.TrainingJudge(services, JOB).run()
     assert pins == set(files[1:9])
