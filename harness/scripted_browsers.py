@@ -43,7 +43,7 @@ class SlowModel(FlatModel):
     seconds = 0.05
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
-        time.sleep(self.seconds)
+        time.sleep(self.seconds)  # stands in for computation, and leaves the processor to the browsers
         return super().micro_gradient(batch)
 
 

@@ -72,6 +72,7 @@ def stamp() -> bytes:
     return bytes([0, len(content)]) + content
 
 
+# Numba has no type annotations, so mypy takes the base of this class and of the next for Any.
 class _RecordingLibrary(codegen.JITCodeLibrary):  # type: ignore[misc]
     def add_ir_module(self, module: Any) -> None:
         self.codegen.modules.append(module)

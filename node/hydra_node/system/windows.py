@@ -38,6 +38,7 @@ def spawn(
         command = [vars(sys)["_base_executable"], *command[1:]]
 
     def start(creationflags: int) -> subprocess.Popen[bytes]:
+        # The command is a list that Hydra has built, and no shell is asked to parse it.
         return subprocess.Popen(command, env=environment, creationflags=creationflags, **streams)  # noqa: S603
 
     if outlives or not win32console.GetConsoleWindow():
