@@ -16,6 +16,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.pieces import map_pieces
@@ -42,6 +43,7 @@ class Submission:
     contributor: str
     items: tuple[Item, ...]
     fault: str = ""
+    standing: Standing = Standing.STRANGER
 
 
 @dataclass(frozen=True, slots=True)

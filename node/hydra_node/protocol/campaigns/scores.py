@@ -1,6 +1,7 @@
 """The part of a scoring report that contributors and sponsors read. Validators extend it with what they verify."""
 
 from collections import Counter
+from enum import IntEnum
 from typing import Annotated, Self
 
 from msgspec import Meta, ValidationError, field
@@ -14,6 +15,17 @@ MAX_SUBMISSIONS = 4096
 MAX_ITEMS = 100_000
 MAX_REASONS = 64
 Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
+UNCHECKED = 1
+"""The index of the one reason that does not reject an item: the scorer lacks the means to judge it."""
+
+
+class Standing(IntEnum):
+    """Whether the sponsor vouched for a submission before it was committed."""
+
+    STRANGER = 0
+    INVITED_LATE = 1
+    """Its bonuses count, but it is not paid first: a stranger had committed before it could know of the invitation."""
+    INVITED = 2
 
 
 class InvalidScoresError(HydraError):
@@ -40,6 +52,7 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
     fault: Annotated[str, Meta(max_length=200)]
     buckets: Annotated[bytes, Meta(max_length=MAX_ITEMS)]
     reasons: Annotated[bytes, Meta(max_length=MAX_ITEMS)] = b""
+    standing: Standing = Standing.STRANGER
     amount_text: WeiText = field(name="amount")
 
     def _validate(self) -> None:
@@ -55,6 +68,11 @@ class ScoredSubmission(Document, frozen=True, kw_only=True, forbid_unknown_field
     def accepted(self) -> tuple[int, ...]:
         """Indices of the accepted items, in ascending order."""
         return tuple(index for index, bucket in enumerate(self.buckets) if bucket)
+
+    @property
+    def unchecked(self) -> tuple[int, ...]:
+        """Indices of the items that were accepted although the scorer could not judge them, in ascending order."""
+        return tuple(index for index, reason in enumerate(self.reasons) if reason == UNCHECKED)
 
 
 class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
