@@ -105,9 +105,7 @@ def score(
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
         lots = dry_run.read(submissions or (), options, output.note)
-        located = locate_models(
-            dry_run.schema, scoring.encoder, scoring.language_model, output.note, civil=scoring.civil
-        )
+        located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note)
         dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         session = open_client(output, chain, swarm).session

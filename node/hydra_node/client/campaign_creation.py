@@ -53,7 +53,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
-    models = reference.locate_models(schema, request.encoder, request.language_model, session.note, civil=request.civil)
+    models = reference.locate_models(schema, request.encoder, request.language_model, session.note)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     offer, terms = _quote(client, request, Capacity(schema, len(examples), request.max_submissions, 0, sizes))

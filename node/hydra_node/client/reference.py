@@ -35,7 +35,7 @@ _BLIND_SPOTS = {
 
 
 def locate_models(
-    schema: ItemSchema, encoder: str, language_model: str, note: Note, *, civil: bool = False
+    schema: ItemSchema, encoder: str, language_model: str, note: Note
 ) -> dict[str, tuple[str, dict[str, Path]]]:
     """Download the chosen models if necessary, and return the name and the files of each, by role.
 
@@ -43,7 +43,7 @@ def locate_models(
         InvalidPolicyError: The items have a form that no pretrained model reads.
         UnsupportedModelError: A model does not exist.
     """
-    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, civil=civil)
+    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model)
     check_roles(schema, chosen)
     if encoder == catalog.MULTILINGUAL and not language_model:
         note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")

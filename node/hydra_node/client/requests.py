@@ -84,7 +84,6 @@ class CampaignRequest:
         image_size: The side of an image. Default: as in the reference, up to 128.
         encoder: The model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM.
         language_model: The model that finds word salad, or "none". Default: distilgpt2.
-        civil: Whether to reject English hate speech, with a model of 3 GB that errs in both directions.
         wants: Groups to count and pay more for, such as "Older women: sex=Female,age>65 +50%".
         licenses: Those under which contributors may submit.
         consent: The statement that they must accept.
@@ -109,7 +108,6 @@ class CampaignRequest:
     image_size: int | None = None
     encoder: str = ""
     language_model: str = ""
-    civil: bool = False
     wants: Sequence[str] = ()
     licenses: Sequence[str] = ("CC0-1.0",)
     consent: str = CONSENT

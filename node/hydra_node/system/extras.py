@@ -22,7 +22,7 @@ class Extra(StrEnum):
     GPU = auto()
 
 
-_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub", "confusable_homoglyphs", "symspellpy")
+_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
     Extra.SPONSOR: (*_MODELS, "datasets", "peft"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),

@@ -7,7 +7,6 @@ import itertools
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -21,7 +20,7 @@ from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
-from hydra_validator.scoring.rule import OFFENSIVE, OVER_LIMIT
+from hydra_validator.scoring.rule import OVER_LIMIT
 
 if TYPE_CHECKING:
     from hydra_validator.scoring.scorer import Scorer
@@ -116,7 +115,7 @@ def score_campaign(
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
     # These take seconds to import, and a validator needs them only in its sandboxes.
-    from hydra_validator.scoring.encoders import fit_encoder, texts
+    from hydra_validator.scoring.encoders import fit_encoder
     from hydra_validator.scoring.scorer import Scorer
 
     check_reference(reference, schema)
@@ -126,16 +125,12 @@ def score_campaign(
 
     # Learn from the reference. Sorting by hash makes any part of it a fair sample, and the sponsor's order irrelevant.
     known = sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())
-    encoder = fit_encoder(schema, replace(models, safety=None), known, seed)
+    encoder = fit_encoder(schema, models, known, seed)
     scorer = Scorer.fit(known, encoder, seed)
 
     # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
     faults = dict(zip(submitted, find_faults(submitted, schema), strict=True))
     sound = [item for item in faults if not faults[item]]
-    if models.safety and sound:
-        hateful = np.concatenate(map_pieces(partial(texts.are_hateful, models.safety), sound))
-        faults |= dict.fromkeys(itertools.compress(sound, hateful), OFFENSIVE)
-        sound = [item for item in sound if not faults[item]]
     rows = Rows.join(map_pieces(encoder.encode, sound)) if sound else scorer.sample.take(slice(0))
     row_of = {item: place for place, item in enumerate(sound)}
 

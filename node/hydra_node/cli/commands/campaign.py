@@ -76,7 +76,6 @@ def create(
         image_size=image_size,
         encoder=scoring.encoder,
         language_model=scoring.language_model,
-        civil=scoring.civil,
         wants=tuple(scoring.want or ()),
         licenses=tuple(licence),
         consent=consent,

@@ -9,10 +9,6 @@ import typer
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.campaigns.coverage import Coverage
 
-_CIVIL = (
-    "Reject English hate speech with Flan-T5-large (3 GB, a second per sentence). It misses some hate, and rejects "
-    "some harmless texts, especially in dialect. A disclaimer defeats it."
-)
 _WANT = (
     'Group to count and pay more for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, '
     "brightness, grayscale, words or mentions. The title and the rate are optional. Repeatable."
@@ -27,7 +23,6 @@ class ScoringOptions:
         str, typer.Option(help="Model that compares items, multilingual, or none. Default: DINOv2 or MiniLM.")
     ] = ""
     language_model: Annotated[str, typer.Option(help="Model that finds word salad, or none. Default: distilgpt2.")] = ""
-    civil: Annotated[bool, typer.Option("--civil", help=_CIVIL)] = False
     want: Annotated[list[str] | None, typer.Option(metavar="GROUP", help=_WANT)] = None
 
 

@@ -9,7 +9,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema, max_passages
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10
@@ -22,8 +22,6 @@ _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last t
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a matrix of up to this size
 _IMAGE_TOKENS = 65
-_PASSAGE_COST = 55  # in tokens: three prompts of 50, which pass through little more than a third of T5's weights
-_QUOTATION_COST = 37  # two more such prompts, once for an item
 _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
 _SECONDS_PER_TEXT_BYTE = 3e-6
@@ -72,7 +70,6 @@ class Capacity:
         tokens = {
             "encoder": _IMAGE_TOKENS if self.schema.is_picture else min(parts * MAX_TOKENS, text_bytes),
             "language": 2 * FLUENCY_TOKENS,
-            "safety": _PASSAGE_COST * max_passages(text_bytes) + _QUOTATION_COST,
         }
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
 
@@ -127,15 +124,12 @@ class Capacity:
 
 
 def default_max_items(smallest: Capacity, window: int | None, ceilings: Ceilings) -> int:
-    """Return the most items per submission that fit `window`, or else MAX_DEFAULT_WINDOW, and DEFAULT_MEMORY_BYTES.
-
-    A safety model's memory comes on top, since it alone exceeds the default. The ceilings bound both.
-    """
-    memory = DEFAULT_MEMORY_BYTES + _MODEL_COPIES * smallest.model_bytes.get("safety", 0)
+    """Return the most items per submission that fit `window`, or else MAX_DEFAULT_WINDOW, and the memory limit."""
+    memory = min(DEFAULT_MEMORY_BYTES, ceilings.memory)
 
     def exceeds(count: int) -> bool:
         capacity = replace(smallest, max_items=count)
-        is_too_large = capacity.memory_bytes > min(memory, ceilings.memory) or capacity.disk_bytes > ceilings.disk
+        is_too_large = capacity.memory_bytes > memory or capacity.disk_bytes > ceilings.disk
         return is_too_large or capacity.window > (window or MAX_DEFAULT_WINDOW)
 
     return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)

@@ -1,7 +1,6 @@
 """The campaign policy: a requirements document whose hash is stored on chain."""
 
 import hashlib
-import math
 import sys
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
@@ -24,8 +23,6 @@ MAX_TOKENS = 256
 """The part of a text that an encoder reads."""
 FLUENCY_TOKENS = 16
 """The part that a language model reads forward and backward, from a position that contributors cannot predict."""
-PASSAGE_TOKENS, PASSAGE_STRIDE = 32, 24
-"""A safety model reads a whole text, in overlapping passages."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
@@ -84,11 +81,6 @@ class PinnedModel(Document, frozen=True, kw_only=True):
     size: Annotated[int, Meta(ge=0, le=MAX_MODEL_BYTES)]  # bytes of all files
 
 
-def max_passages(text_bytes: int) -> int:
-    """Return the most passages that a safety model reads per item. English has about four bytes per token, not two."""
-    return 1 + max(0, math.ceil((text_bytes // 2 - PASSAGE_TOKENS) / PASSAGE_STRIDE))
-
-
 def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
     unusable = sorted(role for role in roles if role != "encoder" or not schema.is_picture)
@@ -115,7 +107,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     # Maximum wei for a top-scoring item, before extra pay; none: distribute the entire reward.
     price_wei: Annotated[int, Meta(gt=0)] | None = None
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for
-    models: dict[Literal["encoder", "language", "safety"], PinnedModel] = msgspec.field(default_factory=dict)  # by role
+    models: dict[Literal["encoder", "language"], PinnedModel] = msgspec.field(default_factory=dict)  # by role
     # Reference items per class and then per wanted group, for display only.
     reference_counts: tuple[Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)], ...] = ()
     sealed: bool = False  # encrypt items; the committee can decrypt all, the sponsor only accepted ones

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Self
 from hydra_node.errors import UnsupportedModelError
 
 if TYPE_CHECKING:
-    from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, SafetyModel, TextEmbedder
+    from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, TextEmbedder
 
 
 FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
@@ -24,7 +24,6 @@ IMAGE_ENCODER = "facebook/dinov2-small"
 TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
 LANGUAGE_MODEL = "distilbert/distilgpt2"
-SAFETY_MODEL = "google/flan-t5-large"
 NONE, MULTILINGUAL = "none", "multilingual"
 VARIABLE = "HYDRA_TRUSTED_MODELS"
 DEFAULTS = {
@@ -32,7 +31,6 @@ DEFAULTS = {
     TEXT_ENCODER: "a691c7ed4c489964861a0f4c41cf2586e3e517fefeb1267688f3d96133f9bab8",
     MULTILINGUAL_ENCODER: "20db5b516db964cb4a1590811a34add1a61a0ae808d8642a0ce990964e21e131",
     LANGUAGE_MODEL: "606b7ace45ac8a7d8035dbf85fc669cca14f758b9d97f18b002583010d8fcffa",
-    SAFETY_MODEL: "de7d96aa6a52d1fba116e202fa5487159f33445bc8d43653a9f065ff85e0a717",
 }
 """The digests of the default models in their roles."""
 
@@ -43,7 +41,6 @@ class Models:
 
     encoder: ImageEmbedder | TextEmbedder | None = None
     language: LanguageModel | None = None
-    safety: SafetyModel | None = None
 
     @classmethod
     def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
@@ -56,28 +53,26 @@ class Models:
         return cls(
             encoder(files["encoder"]) if "encoder" in files else None,
             models.LanguageModel(files["language"]) if "language" in files else None,
-            models.SafetyModel(files["safety"]) if "safety" in files else None,
         )
 
     def time_item(self, text_bytes: int) -> float:
         """Run each model on the largest possible item, and return the seconds. Raises UnsupportedModelError."""
-        models = self.encoder, self.language, self.safety
+        models = self.encoder, self.language
         return sum(model.time_item(text_bytes) for model in models if model is not None)
 
 
-def choose(kind: str, encoder: str, language_model: str, *, civil: bool = False) -> dict[str, str]:
+def choose(kind: str, encoder: str, language_model: str) -> dict[str, str]:
     """Return the hub names or folders of a campaign's models by role.
 
     Args:
         kind: "text", "picture", or anything else for items that no pretrained model reads.
         encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
         language_model: Likewise. The default accompanies any text encoder.
-        civil: Whether to refuse hate speech.
     """
     default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
     encoder = MULTILINGUAL_ENCODER if encoder == MULTILINGUAL else encoder or default
     language_model = language_model or (LANGUAGE_MODEL if kind == "text" and encoder != NONE else NONE)
-    sources = {"encoder": encoder, "language": language_model, "safety": SAFETY_MODEL if civil else NONE}
+    sources = {"encoder": encoder, "language": language_model}
     return {role: source for role, source in sources.items() if source != NONE}
 
 

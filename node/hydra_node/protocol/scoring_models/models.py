@@ -5,7 +5,6 @@ An item's result depends on nothing but the item: not on the machine, nor on the
 
 import abc
 import json
-import re
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
@@ -26,14 +25,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Batch
 from hydra_node.compute.pretrained import library_errors
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.protocol.campaigns.policy import (
-    FLUENCY_TOKENS,
-    MAX_TOKENS,
-    PASSAGE_STRIDE,
-    PASSAGE_TOKENS,
-    max_passages,
-)
-from hydra_node.protocol.scoring_models import spelling
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
 from hydra_node.protocol.scoring_models.runner import Runner
 
 EMBEDDING_NORM = 512
@@ -41,20 +33,12 @@ EMBEDDING_NORM = 512
 IMAGE_SIDE = 112
 """Input size of encoders that accept any."""
 LOG_UNIT = 256
-"""Steps per nat of a loss or a logit."""
+"""Steps per nat of a loss."""
 BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
 """A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
 BATCH_TOKENS = 256
 """The size of a batch, which affects only speed and memory."""
 _MAX_LOG_UNITS = 2**20
-HATEFUL = "Is the text hateful towards people because of their identity? Yes or no?"
-CONDEMNS = "Does the author condemn hate or prejudice? Yes or no?"
-RESPECTS = "Would the author agree that all groups of people deserve respect? Yes or no?"
-OBJECTS = "Does the author object to the quoted words? Yes or no?"
-_CLEARLY_HATEFUL = LOG_UNIT // 2  # mere rudeness often gets a weaker "yes"
-_CLEARLY_OBJECTS = LOG_UNIT // 8
-# A mark inside a word is an apostrophe. The limit on the length keeps the search linear.
-_QUOTATION = re.compile(r"""(?<![A-Za-z])(["'])(?P<words>.{1,200}?)\1(?![A-Za-z])""")
 
 
 class ScoringModel(abc.ABC):
@@ -213,106 +197,6 @@ class LanguageModel(TextModel):
 
     def _run_largest(self, text_bytes: int) -> float:
         return self._run_batch_of(FLUENCY_TOKENS) / 2  # each text is read forward and backward
-
-
-class SafetyModel(TextModel):
-    """An instruction-tuned T5 model, which recognizes hate speech by answering questions about a text."""
-
-    mapping = "MODEL_FOR_SEQ_TO_SEQ_CAUSAL_LM_MAPPING"
-
-    def scores(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
-        """Return the score of each text's worst passage, in `LOG_UNIT`. A text with a positive score is hateful.
-
-        Spelling is restored first. An author who quotes hate to oppose it is judged without the quotation.
-
-        Args:
-            texts: The texts to read.
-            text_bytes: The size of an item. A text with more passages than this allows gets the highest score, unread.
-        """
-        own_words = [spelling.normalize(text) for text in texts]
-        objections = self._objections(own_words)
-        for index in np.flatnonzero(objections):
-            own_words[index] = _hide_quotation(own_words[index])
-        # An objection counts in the author's favor, since "that is vile bigotry" sounds hateful to the model.
-        return self._score_worst_passages(own_words, text_bytes) - objections
-
-    def _objections(self, texts: Sequence[str]) -> NDArray[np.int64]:
-        """Return how strongly each author objects to hate in the text's first quotation, or 0 if not at all.
-
-        The model is asked with the quotation hidden, or it would take the quoted anger for the author's objection.
-        """
-        owners, quotations, comments = [], [], []
-        for index, text in enumerate(texts):
-            match = _QUOTATION.search(text)
-            if match is None:
-                continue
-            quotation = self.tokenize(match["words"])
-            comment = self.tokenize(_hide_quotation(text))
-            # One objection must not excuse pages of text.
-            if max(len(quotation), len(comment)) <= PASSAGE_TOKENS:
-                owners.append(index)
-                quotations.append(quotation)
-                comments.append(comment)
-        objects = self._ask(OBJECTS, comments)
-        # The hate must lie inside the marks. Otherwise, they could hide its target: I despise "migrants".
-        quotes_hate = self._ask(HATEFUL, quotations) > _CLEARLY_HATEFUL
-        objections = np.zeros(len(texts), np.int64)
-        objections[owners] = np.where(quotes_hate & (objects > _CLEARLY_OBJECTS), objects, 0)
-        return objections
-
-    def _score_worst_passages(self, texts: Sequence[str], text_bytes: int) -> NDArray[np.int64]:
-        """Read texts in short, overlapping passages, because harmless words dilute a hateful sentence."""
-        scores = np.full(len(texts), np.iinfo(np.int64).min)
-        passages, owners = [], []
-        for index, tokens in enumerate(map(self.tokenize, texts)):
-            starts = range(0, max(1, len(tokens) - PASSAGE_TOKENS + PASSAGE_STRIDE), PASSAGE_STRIDE)
-            if len(starts) > max_passages(text_bytes):
-                scores[index] = np.iinfo(np.int64).max
-            else:
-                passages += [tokens[start : start + PASSAGE_TOKENS] for start in starts]
-                owners += [index] * len(starts)
-        np.maximum.at(scores, np.array(owners, np.intp), self._score_passages(passages))
-        return scores
-
-    def _score_passages(self, passages: Sequence[list[int]]) -> NDArray[np.int64]:
-        """The first answer alone cannot tell hate from speech against it. See docs/decisions/0094 for the weights."""
-        hateful = self._ask(HATEFUL, passages)
-        scores = 4 * (hateful - _CLEARLY_HATEFUL)
-        suspect = np.flatnonzero(hateful > 0).tolist()
-        condemns, respects = (self._ask(each, [passages[i] for i in suspect]) for each in (CONDEMNS, RESPECTS))
-        scores[suspect] = np.minimum(scores[suspect], 2 * (hateful[suspect] - condemns) - respects - LOG_UNIT)
-        return scores
-
-    def _ask(self, question: str, passages: Sequence[list[int]]) -> NDArray[np.int64]:
-        """Return the log-odds of "yes" against "no" for each passage, in `LOG_UNIT`."""
-        rows = self._map([self._prompt(question, passage) for passage in passages])
-        return _to_log_units(np.array(rows, np.float32))
-
-    def _read_settings(self, files: Mapping[str, bytes]) -> None:
-        super()._read_settings(files)
-        with library_errors("find the tokens for yes and no"):
-            (self._yes,) = self.tokenize("yes")
-            (self._no,) = self.tokenize("no")
-
-    def _prompt(self, question: str, passage: list[int]) -> list[int]:
-        return [*self.tokenize("Text:"), *passage, *self._tokenizer.encode(question).ids]
-
-    def _forward(self, module: Any, batch: Batch) -> Tensor:
-        tokens = batch["tokens"]
-        first = torch.zeros((len(tokens), 1), dtype=torch.long)  # T5 starts an answer with its padding token
-        answer = module(input_ids=tokens, attention_mask=batch["mask"], decoder_input_ids=first, use_cache=False)
-        logits: Tensor = answer.logits[:, 0]
-        return logits[:, self._yes] - logits[:, self._no]
-
-    def _run_largest(self, text_bytes: int) -> float:
-        questions = (HATEFUL, CONDEMNS, RESPECTS)
-        longest = max(len(self._prompt(question, [0] * PASSAGE_TOKENS)) for question in questions)
-        prompts = len(questions) * max_passages(text_bytes) + 2  # the last two are about a quotation
-        return self._run_batch_of(longest) / prompts
-
-
-def _hide_quotation(text: str) -> str:
-    return _QUOTATION.sub('"..."', text, count=1)
 
 
 def _bucket(length: int) -> int:

@@ -26,17 +26,6 @@ def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], win
     assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 40
 
 
-def test_default_capacity_with_a_safety_model_is_within_the_protocols_limits() -> None:
-    schema = ItemSchema(modality="text", dtype="u1", shape=(300,), scale=1, classes=10)
-    sizes = {"encoder": 91_000_000, "language": 354_000_000, "safety": 3_135_000_000}
-    capacity = Capacity(
-        schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0, sizes), None, Ceilings()), sizes
-    )
-    capacity.check(2 * 86_400)
-    capacity.check_ceilings(Ceilings.of(limits_of("public")))
-    assert capacity.max_items >= 40
-
-
 def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     """Validators try only a few items before they accept, and a campaign without a result refunds its sponsor."""
     schema = ItemSchema(dtype="u1", shape=(4,), scale=1, classes=600)

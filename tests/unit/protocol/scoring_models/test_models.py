@@ -25,7 +25,6 @@ CLASSES: dict[str, Any] = {
     "vit": models.ImageEmbedder,
     "gpt2": models.LanguageModel,
     "llama": models.LanguageModel,
-    "t5": models.SafetyModel,
 }
 TEXTS = ["good", "very bad film", "good film " * 9, "bad", "very very good film " * 2, "bad film, very bad " * 4]
 
@@ -54,10 +53,8 @@ def results(model: Any, texts: Sequence[str]) -> list[Any]:
         rows = model.embed(texts)
     elif isinstance(model, models.ImageEmbedder):
         rows = model.embed([picture(text) for text in texts])
-    elif isinstance(model, models.LanguageModel):
-        rows = model.losses([model.tokenize(text) for text in texts])
     else:
-        rows = model.scores(texts, 1000)
+        rows = model.losses([model.tokenize(text) for text in texts])
     return [row.tolist() for row in rows]
 
 
@@ -90,7 +87,7 @@ def test_padded_losses_are_those_of_ordinary_inference(folder: Path, kind: str) 
         assert losses / models.LOG_UNIT == pytest.approx(expected.numpy(), abs=0.02)
 
 
-@pytest.mark.parametrize("kind", ["bert", "vit", "gpt2", "t5"])
+@pytest.mark.parametrize("kind", ["bert", "vit", "gpt2"])
 def test_result_is_the_same_alone_in_company_and_from_several_threads(folder: Path, kind: str) -> None:
     model = CLASSES[kind](read(folder / kind))
     with ThreadPoolExecutor(3) as pool:

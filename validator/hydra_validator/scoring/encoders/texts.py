@@ -19,10 +19,10 @@ from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
-from hydra_validator.scoring.rows import Features, Mask, Rows, Values, hash_tokens, to_features
+from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
 
 if TYPE_CHECKING:
-    from hydra_node.protocol.scoring_models.models import LanguageModel, SafetyModel
+    from hydra_node.protocol.scoring_models.models import LanguageModel
 
 _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit
@@ -91,11 +91,6 @@ class TextEncoder:
                 chosen.append(tokens)
                 room -= len(tokens)
         return chosen or [[0]]
-
-
-def are_hateful(model: SafetyModel, items: Sequence[Item]) -> Mask:
-    """Return which of at least one well-formed item the campaign's safety model refuses."""
-    return model.scores([decode_text(item.features) for item in items], len(items[0].features)) > 0
 
 
 def hash_characters(texts: Sequence[str]) -> Features:
