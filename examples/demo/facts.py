@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from examples.demo.data import MAX_PIXEL
+from examples.demo.data import MAX_PIXEL, REFERENCE_ITEMS
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
@@ -126,9 +126,9 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
 
 
 def dataset_facts(sources: Sources) -> dict[str, Any]:
-    """Return the CID and the size of the dataset that the job trained on."""
+    """Return the CID of the dataset that the job trained on, and its size without the reference."""
     cid = training_facts(sources)["spec"]["dataset"]
-    return {"cid": cid, "items": len(open_dataset(sources.ipfs, Cid.parse(cid)))}
+    return {"cid": cid, "items": len(open_dataset(sources.ipfs, Cid.parse(cid))) - REFERENCE_ITEMS}
 
 
 def training_facts(sources: Sources) -> dict[str, Any]:

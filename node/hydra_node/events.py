@@ -314,7 +314,7 @@ class ModelExported(Event, frozen=True, tag="model"):
 
 
 class DatasetBuilt(Event, frozen=True, tag="dataset"):
-    """The `items` that a campaign has accepted are stored as the dataset `cid`."""
+    """The `items` that a campaign has accepted are stored, together with its reference, as the dataset `cid`."""
 
     campaign: int
     cid: str

@@ -52,11 +52,19 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
 
 
+class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The sponsor's own examples: a `payload` of `count` items, which is never sealed."""
+
+    payload: Cid
+    count: Annotated[int, Meta(ge=1, le=items.MAX_ITEMS)]
+
+
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
     """The accepted items of a campaign. `rule` names the scoring rule that accepted the items.
 
     `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
     The classes have the first numbers, and `wanted` names the groups that follow.
+    In the dataset, the rows of the `reference` follow the accepted items.
     """
 
     schema: Schema
@@ -64,6 +72,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     licence: str
     rule: str
     entries: tuple[ManifestEntry, ...]
+    reference: Reference | None = None
     groups: tuple[tuple[int, int, int, int], ...] = ()
     wanted: tuple[str, ...] = ()
 
@@ -83,6 +92,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "schema": self.schema.to_node(),
             "columns": to_node(self.columns),
             "entries": [msgspec.structs.asdict(entry) for entry in self.entries],
+            "reference": self.reference and msgspec.structs.asdict(self.reference),
         }
         self.from_node(node)
         return node
@@ -165,6 +175,11 @@ def load_entry(
         accepted = [payload.items[index] for index in entry.accepted]
     items.check(schema, accepted)
     return accepted
+
+
+def load_reference(client: ContentSource, schema: Schema, payload: Cid) -> Sequence[items.Item]:
+    """Return the items of a campaign's reference. Raises MalformedSubmissionError."""
+    return items.unpack(client.cat(payload, items.MAX_PAYLOAD_BYTES), schema=schema).items
 
 
 def unseal(ipfs: IpfsClient, manifest: Manifest, get_keys: KeyLookup) -> Manifest:

@@ -108,6 +108,8 @@ def describe(data: Dataset) -> str:
     card += _header("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload")
     for entry in manifest.entries:
         card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.licence_hash.hex(), entry.payload)
+    if manifest.reference:
+        card += _row("the reference", "the sponsor", manifest.reference.count, "", manifest.reference.payload)
 
     classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
     names = dict(enumerate([*classes, *manifest.wanted]))

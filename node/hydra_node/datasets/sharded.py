@@ -23,7 +23,15 @@ from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
 from hydra_node.datasets import features, items, records
-from hydra_node.datasets.campaign_manifest import ContentSource, KeyLookup, Manifest, fetch_node, load_entry, no_keys
+from hydra_node.datasets.campaign_manifest import (
+    ContentSource,
+    KeyLookup,
+    Manifest,
+    fetch_node,
+    load_entry,
+    load_reference,
+    no_keys,
+)
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.ipld import dag, unixfs
@@ -250,7 +258,7 @@ class _ParquetDataset(Dataset):
 
 
 class CampaignDataset(Dataset):
-    """A campaign's accepted items. Each submission is verified once and spooled to an anonymous temporary file."""
+    """A campaign's accepted items and its reference. Each part is verified once and spooled to a temporary file."""
 
     def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest, get_keys: KeyLookup) -> None:
         self.manifest = manifest
@@ -259,6 +267,8 @@ class CampaignDataset(Dataset):
         self._width = items.item_bytes(manifest.schema)
         columns = items.columns_of(manifest.schema, manifest.columns)
         counts = [len(entry.accepted) for entry in manifest.entries]
+        if manifest.reference:
+            counts.append(manifest.reference.count)
         super().__init__(cid, columns, manifest.licence, sum(counts) * self._width, counts)
         self._labels: dict[int, list[int]] = {}
         self._lock = threading.Lock()
@@ -297,10 +307,22 @@ class CampaignDataset(Dataset):
             yield items.Item(data, label)
 
     def _fetch(self, entry: int) -> list[int]:
-        """Spool a submission's features and return its labels."""
-        found = load_entry(self._content, self.manifest.schema, self.manifest.entries[entry], self._get_keys)
+        """Spool the features of a submission or of the reference, and return their labels."""
+        found = self._load(entry)
         with self._lock:
             self._spool.seek(self._starts[entry] * self._width)
             self._spool.writelines(item.features for item in found)
             self._spool.flush()
         return self._labels.setdefault(entry, [item.label for item in found])
+
+    def _load(self, entry: int) -> Sequence[items.Item]:
+        manifest = self.manifest
+        if entry < len(manifest.entries):
+            return load_entry(self._content, manifest.schema, manifest.entries[entry], self._get_keys)
+        assert manifest.reference is not None
+        found = load_reference(self._content, manifest.schema, manifest.reference.payload)
+        if len(found) != manifest.reference.count:
+            raise MalformedManifestError(
+                f"the reference has {len(found)} items", expected=str(manifest.reference.count)
+            )
+        return found

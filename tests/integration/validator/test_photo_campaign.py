@@ -46,7 +46,7 @@ def test_photos_become_a_dataset_and_a_model(tmp_path: Path) -> None:
     import datasets
 
     data = datasets.load_dataset(str(tmp_path / "out" / "dataset"), split="train", cache_dir=str(tmp_path / "cache"))
-    assert len(data) >= 0.85 * CLASSES * PER_CLASS and data[0]["image"].size == (128, 128)
+    assert len(data) >= (1 + 0.85) * CLASSES * PER_CLASS and data[0]["image"].size == (128, 128)
     assert data.features["label"].names == sorted(each.name for each in (tmp_path / "reference").iterdir())
     card = (tmp_path / "out" / "dataset" / "README.md").read_text()
     assert "CC0-1.0" in card and f"| {data.features['label'].names[0]} | {PER_CLASS} | {PER_CLASS} |" in card

@@ -79,7 +79,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         assert keys is not None and not keys.master and set(keys.items) == set(entry.accepted)
         data = await asyncio.to_thread(partial(load, host.ipfs, cid, get_keys=ring.get_keys))
         with np.load(files["honest"]) as arrays:
-            assert (data.features * 16 == arrays["X"][list(entry.accepted)]).all()
+            assert (data.features[: len(manifest)] * 16 == arrays["X"][list(entry.accepted)]).all()
         with pytest.raises(KeyMissingError):
             await asyncio.to_thread(load, host.ipfs, cid)
 

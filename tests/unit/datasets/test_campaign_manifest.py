@@ -42,6 +42,18 @@ def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):
     assert Manifest.from_node(node) == smaller
 
 
+def test_the_reference_follows_the_accepted_items(memory, manifest):
+    payload = memory.add(items.pack(SCHEMA, [item_of(8), item_of(9)]))
+    whole = msgspec.structs.replace(manifest, reference=campaign_manifest.Reference(payload, 2))
+    cid = campaign_manifest.save(memory, whole.without({4}))
+    np.testing.assert_array_equal(load(memory, cid).labels, [5, 7, 8, 9])
+    assert payload in dag.links(memory.get_node(cid))
+
+    miscounted = msgspec.structs.replace(manifest, reference=campaign_manifest.Reference(payload, 3))
+    with pytest.raises(MalformedManifestError, match="the reference has 2 items"):
+        load(memory, campaign_manifest.save(memory, miscounted))
+
+
 def test_an_empty_dataset_loads(memory, manifest):
     empty = msgspec.structs.replace(manifest, entries=())
     loaded = load(memory, campaign_manifest.save(memory, empty))

@@ -19,7 +19,9 @@ from hydra_node.datasets.campaign_manifest import (
     KeyLookup,
     Manifest,
     ManifestEntry,
+    Reference,
     load_entry,
+    load_reference,
     no_keys,
 )
 from hydra_node.errors import HydraError
@@ -140,7 +142,7 @@ class Sponsor:
         self._report(Notice(text, Topic.REPLICATED, job=job))
 
     async def build_dataset(self, campaign: int) -> Cid:
-        """Wait until `campaign` is scored, store the accepted items as a dataset and return the manifest CID.
+        """Wait until `campaign` is scored, store its accepted items and reference as a dataset, and return the CID.
 
         Raises:
             CampaignFailedError: The campaign ended without a result, or nothing was accepted.
@@ -160,7 +162,7 @@ class Sponsor:
         RewardTree.from_document(campaign, document, result.root)
         await asyncio.to_thread(self.host.ipfs.pin, report, max_bytes=MAX_BLOCK_BYTES)
         policy = await fetch_policy(self.client, self.host, campaign)
-        manifest = self._manifest(campaign, policy, Scores.read(document))
+        manifest = await asyncio.to_thread(self._manifest, campaign, policy, Scores.read(document))
         get_keys: KeyLookup = no_keys
         if policy.sealed:
             exchange = KeyExchange(self.host, self.client, serve=False)
@@ -175,7 +177,7 @@ class Sponsor:
             await asyncio.to_thread(self.host.store.mark_public, cid)
         self._report(
             DatasetBuilt(
-                f"dataset {cid}: {pluralize(len(manifest), 'item')}",
+                f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference",
                 campaign=campaign,
                 cid=str(cid),
                 items=len(manifest),
@@ -280,8 +282,11 @@ class Sponsor:
         )
         if not entries:
             raise self._failure(campaign, "nothing was accepted")
+        schema = items.Schema.of(policy.item_schema)
+        reference = Cid.parse(policy.reference)
         return Manifest(
-            schema=items.Schema.of(policy.item_schema),
+            schema=schema,
+            reference=Reference(reference, len(load_reference(self.host.ipfs, schema, reference))),
             columns=policy.item_schema.typed_columns(),
             licence=" OR ".join(policy.licences),
             rule=scores.rule,
