@@ -100,7 +100,13 @@ def score(
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
     if reference and not campaign:
-        dry_run = LocalCampaign.from_file(reference, columns.read_options(), output.note)
+        dry_run = LocalCampaign.from_file(
+            reference,
+            columns.read_options(),
+            output.note,
+            new_classes=scoring.new_class or (),
+            wants=scoring.want or (),
+        )
         dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)

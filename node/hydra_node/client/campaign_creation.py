@@ -34,7 +34,13 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     with open_table(request.reference, request.columns, session.note) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
-            item_schema=infer_schema(table, text_bytes=request.text_bytes, image_size=request.image_size),
+            item_schema=infer_schema(
+                table,
+                text_bytes=request.text_bytes,
+                image_size=request.image_size,
+                new_classes=_as_tuple(request.new_classes),
+                wants=_as_tuple(request.wants),
+            ),
             reference="",
             licences=_as_tuple(request.licenses),
             consent=request.consent,

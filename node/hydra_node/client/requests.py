@@ -80,7 +80,8 @@ class CampaignRequest:
         reward: The total to escrow. What is not spent is refunded.
         title: A short description of the requested data.
         columns: How to read the reference, such as which column has the labels.
-        text_bytes: The longest text. Default: twice the reference's longest.
+        text_bytes: The longest text. Default: room for twice the reference's longest, in any script.
+        new_classes: Classes to collect although the reference has no example of them.
         image_size: The side of an image. Default: as in the reference, up to 128.
         encoder: The model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM.
         language_model: The model that finds word salad, or "none". Default: distilgpt2.
@@ -105,6 +106,7 @@ class CampaignRequest:
     title: str = "training data"
     columns: ReadOptions = field(default_factory=ReadOptions)
     text_bytes: int | None = None
+    new_classes: Sequence[str] = ()
     image_size: int | None = None
     encoder: str = ""
     language_model: str = ""

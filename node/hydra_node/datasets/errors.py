@@ -29,6 +29,10 @@ class InvalidDataError(StorageError):
     """A value, column or input file cannot be used as requested."""
 
 
+class TooLongError(InvalidDataError):
+    """A text or a name does not fit into a campaign's item."""
+
+
 INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataError)
 """The errors that follow from a dataset's content alone, so that every reader gets them."""
 

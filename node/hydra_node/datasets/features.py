@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.errors import InvalidDataError, TooLongError
 
 ROLE_MARKS = {"system": "\x01", "user": "\x02", "assistant": "\x03"}
 _ROLES = {mark: role for role, mark in ROLE_MARKS.items()}
@@ -163,7 +163,7 @@ def _pad(column: Column, texts: list[bytes]) -> NDArray[np.uint8]:
     width = math.prod(column.shape)
     longest = max(map(len, texts), default=0)
     if longest > width:
-        raise InvalidDataError(f"column {column.name!r}: the text has {longest} bytes", expected=f"at most {width}")
+        raise TooLongError(f"column {column.name!r}: the text has {longest} bytes", expected=f"at most {width}")
     return np.frombuffer(b"".join(text.ljust(width, b"\0") for text in texts), np.uint8)
 
 

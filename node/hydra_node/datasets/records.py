@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import unicode
 from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.errors import InvalidDataError, TooLongError
 
 _FLOAT = np.dtype("<f4")
 _GAP = b"\x00\x00\xc0\x7f"  # one of the many NaNs
@@ -72,7 +72,7 @@ def encode_name(column: Column, name: str) -> bytes:
         raise InvalidDataError(f"{where} is not a plain name", remedy="remove control and invisible characters")
     encoded = name.encode()
     if len(encoded) > _width(column):
-        raise InvalidDataError(
+        raise TooLongError(
             f"{where} has {len(encoded)} bytes", expected=f"at most {_width(column)}", remedy="abbreviate it"
         )
     return encoded.ljust(_width(column), b"\0")

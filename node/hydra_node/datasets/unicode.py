@@ -4,9 +4,20 @@ All of them carry the tables of Unicode 3.2. Even `ucd_3_2_0.normalize` consults
 characters, so those must be made `inert` first.
 """
 
+import re
 from unicodedata import ucd_3_2_0
 
 _PRIVATE_USE, _PRIVATE_SIZE = 0xF0000, 0xFFFE
+_UNSPACED = (
+    r"\u0e00-\u0eff"  # Thai and Lao
+    r"\u1000-\u109f\ua9e0-\ua9ff\uaa60-\uaa7f"  # Myanmar
+    r"\u1780-\u17ff"  # Khmer
+    r"\u3040-\u30ff\u31f0-\u31ff\uff66-\uff9f"  # kana
+    r"\u3005-\u3007\u3400-\u4dbf\u4e00-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"  # Han
+)
+_SPACES = r"\s\u0f0b\u1361"  # Tibetan and Ethiopic have marks for a space
+_PUNCTUATION = r"!-/:-@\u2010-\u2027\u3001-\u3003\u3008-\u301f\uff01-\uff0f\uff1a-\uff20"
+_WORD = re.compile(f"[{_UNSPACED}][{_PUNCTUATION}]*|[^{_SPACES}{_UNSPACED}]+")
 
 
 def inert(text: str) -> str:
@@ -24,3 +35,11 @@ def fold(text: str) -> str:
     unseen = [each for each in set(decomposed) if ucd_3_2_0.category(each)[0] in "CM" and each not in "\t\n\r"]
     unseen.append("\u200b")  # the zero-width space, which Unicode 3.2 lists among the spaces
     return " ".join(decomposed.translate(dict.fromkeys(map(ord, unseen))).split()) or decomposed
+
+
+def words(text: str) -> list[str]:
+    """Split a text at its spaces, as `str.split` does. Punctuation stays with the word before it.
+
+    Han, kana, Thai, Lao, Khmer and Myanmar are written without spaces, so each of their characters counts as a word.
+    """
+    return _WORD.findall(text)

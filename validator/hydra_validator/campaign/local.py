@@ -41,10 +41,18 @@ class LocalCampaign:
     max_items_each: int | None = None
 
     @classmethod
-    def from_file(cls, path: Path, options: ReadOptions, report: Report) -> Self:
+    def from_file(
+        cls,
+        path: Path,
+        options: ReadOptions,
+        report: Report,
+        *,
+        new_classes: Sequence[str] = (),
+        wants: Sequence[str] = (),
+    ) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
         with open_table(path, options, report) as table:
-            schema = ItemSchema.from_dict(infer_schema(table))
+            schema = ItemSchema.from_dict(infer_schema(table, new_classes=new_classes, wants=wants))
             return cls(schema, to_items(table, schema))
 
     @classmethod

@@ -45,7 +45,9 @@ def create(
     *,
     columns: SchemaOptions,
     classes: ClassesOption = None,
-    text_bytes: Annotated[int | None, typer.Option(min=1, help="Text size limit. Default: twice the longest.")] = None,
+    text_bytes: Annotated[
+        int | None, typer.Option(min=1, help="Text size limit. Default: twice the longest, in any script.")
+    ] = None,
     image_size: Annotated[int | None, typer.Option(min=1, help="Image side. Default: as given, up to 128.")] = None,
     scale: ScaleOption = None,
     scoring: ScoringOptions,
@@ -73,6 +75,7 @@ def create(
         title=title,
         columns=columns.read_options(scale=scale, classes=classes),
         text_bytes=text_bytes,
+        new_classes=tuple(scoring.new_class or ()),
         image_size=image_size,
         encoder=scoring.encoder,
         language_model=scoring.language_model,

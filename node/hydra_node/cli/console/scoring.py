@@ -24,6 +24,9 @@ class ScoringOptions:
     ] = ""
     language_model: Annotated[str, typer.Option(help="Model that finds word salad, or none. Default: distilgpt2.")] = ""
     want: Annotated[list[str] | None, typer.Option(metavar="GROUP", help=_WANT)] = None
+    new_class: Annotated[
+        list[str] | None, typer.Option(metavar="NAME", help="Class that the reference has no example of. Repeatable.")
+    ] = None
 
 
 def show_coverage(output: Output, coverage: Sequence[Coverage]) -> None:

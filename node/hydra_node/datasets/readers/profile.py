@@ -46,6 +46,7 @@ class ColumnProfile:
         shape: Shape of the first array.
         corrupt: Locations of unreadable images, with reasons.
         longest: Length of the longest text or conversation, in UTF-8 bytes.
+        most_characters: The same in characters.
         squares: Sum of the numbers' squared deviations from `mean`.
     """
 
@@ -58,6 +59,7 @@ class ColumnProfile:
     shape: tuple[int, ...] = ()
     corrupt: list[str] = field(default_factory=list)
     longest: int = 0
+    most_characters: int = 0
     total_bytes: int = 0
     low: float = math.inf
     high: float = -math.inf
@@ -86,13 +88,13 @@ class ColumnProfile:
         if self.counts["number"] and self.counts["word"] <= self._stray_words() and not self.counts["code"]:
             return "number"
         repeats = 0 < len(self.names) <= min(self.max_names, max(_FEW, self.scalars / 2))
-        return "category" if repeats and self.longest <= MAX_NAME and not self.is_prose else "text"
+        return "category" if repeats and self.most_characters <= MAX_NAME and not self.is_prose else "text"
 
     @property
     def is_prose(self) -> bool:
         """Whether the values are long and varied."""
         words = self.counts["word"]
-        varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.longest > MAX_NAME
+        varied = len(self.names) > min(words / 2, MAX_CATEGORIES) or self.most_characters > MAX_NAME
         return varied and 2 * self.counts["phrase"] > words and self.total_bytes >= _PROSE_BYTES * words
 
     @property
@@ -118,7 +120,8 @@ class ColumnProfile:
     def _add_scalar(self, text: str, where: str) -> None:
         size = len(text.encode())
         self.longest = max(self.longest, size)
-        name, number = parse(text) if size <= MAX_NAME else (text[:MAX_NAME], None)
+        self.most_characters = max(self.most_characters, len(text))
+        name, number = parse(text) if len(text) <= MAX_NAME else (text[:MAX_NAME], None)
         if name in MISSING:
             self.placeholders.add(name)
             if name:
@@ -170,7 +173,9 @@ class ColumnProfile:
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
             self._count("messages", where)
-            self.longest = max(self.longest, len(to_text(value).encode(errors="replace")))
+            text = to_text(value)
+            self.longest = max(self.longest, len(text.encode(errors="replace")))
+            self.most_characters = max(self.most_characters, len(text))
             if any(turn.keys() - values.KNOWN_FIELDS for turn in value):
                 self._count("message fields", where)
             return

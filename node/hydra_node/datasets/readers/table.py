@@ -260,7 +260,7 @@ class Table:
         if profile.kind == "number" and "point" in profile.first and "fraction" in profile.first:
             reason = "classes must be names or whole numbers"
             raise _invalid(profile.first["fraction"], name, reason, "pass --label-kind number for regression")
-        if len(profile.names) > profile.max_names or profile.longest > values.MAX_NAME:
+        if len(profile.names) > profile.max_names or profile.most_characters > values.MAX_NAME:
             raise _invalid(self.name, name, "the values are too many or too long to be classes; see --label")
         # "NA" or "None" is a real category unless the source also uses it for missing numbers.
         names = profile.names | (profile.placeholders - self.gap_spellings)

@@ -1,5 +1,6 @@
 """Conversion of users' data to a campaign's fixed-shape items."""
 
+import difflib
 import logging
 import math
 from collections import Counter
@@ -13,26 +14,41 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import features, items, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
-from hydra_node.datasets.errors import InvalidDataError, no_effect
+from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles
 from hydra_node.datasets.readers.table import Table, open_table
-from hydra_node.datasets.readers.values import MISSING
+from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
 from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.wants import wanted_classes
 
-MIN_NAME_BYTES = 64
+BYTES_PER_CHARACTER = 3
+"""What UTF-8 needs for Tamil, Amharic, Chinese and nearly every other living script."""
+MIN_NAME_CHARACTERS = 64
 """Room for the name of a category, however short those of the reference set are."""
 _ITEM_OVERHEAD = 128
 """Upper bound on the bytes that framing and encryption add to an item."""
+_HEADROOM = 2  # times the longest text of the reference
+_SHOWN_ROWS = 10
 _log = logging.getLogger(__name__)
 
 
-def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int | None = None) -> dict[str, Any]:
+def infer_schema(
+    table: Table,
+    *,
+    text_bytes: int | None = None,
+    image_size: int | None = None,
+    new_classes: Sequence[str] = (),
+    wants: Sequence[str] = (),
+) -> dict[str, Any]:
     """Return the `ItemSchema` fields for a reference set.
 
     Args:
         table: The reference set.
-        text_bytes: Maximum length of a text, conversation or category. The default is twice the longest in its column.
+        text_bytes: Maximum length of a text, conversation or category. By default, there is room for twice the
+            characters of the longest in its column, whatever their script.
         image_size: Side to resize images to. The default is their most common size, reduced to 128 pixels.
+        new_classes: Classes to collect although the reference has no example of them.
+        wants: The values of `--want`. A class that they ask for is declared too.
 
     Raises:
         InvalidDataError: The data is not suitable for a campaign.
@@ -46,6 +62,10 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
             expected="one class per item in a campaign",
             remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
         )
+    if new_classes and not labels:
+        raise no_effect("--new-class", "labels")
+    declared = [*new_classes, *wanted_classes(wants, columns)]
+    labels = [_with_classes(label, declared, table.report) for label in labels]
     first = inputs[0]
     if image_size and first.kind != "image":
         raise no_effect("--image-size", "image files")
@@ -54,16 +74,20 @@ def infer_schema(table: Table, *, text_bytes: int | None = None, image_size: int
     dtype = features.raw_dtype(inputs)
     is_text = first.kind in ("text", "messages")
     if is_text:
-        inputs = [replace(c, shape=(text_bytes or 2 * max(1, table.profiles[c.name].longest),)) for c in inputs]
+        inputs = [replace(each, shape=(text_bytes or _room(table, each, len(inputs)),)) for each in inputs]
     elif first.kind == "image" and image_size:
         inputs = [replace(first, shape=(image_size, image_size, *first.shape[2:]))]
     if labels and len(labels[0].names) < 2:
         raise InvalidDataError(
-            f"{table.name} has only one class", remedy=f"add another, or for texts pass --drop {labels[0].name}"
+            f"{table.name} has only one class",
+            remedy=f"add another, declare one with --new-class, or for texts pass --drop {labels[0].name}",
         )
     shape = features.feature_shape(inputs, normalize=False)
     if records.is_table(inputs):
-        inputs = [_with_room_for_names(column, text_bytes) for column in inputs]
+        inputs = [
+            replace(each, shape=(text_bytes or _room(table, each, len(inputs)),)) if each.kind == "category" else each
+            for each in inputs
+        ]
         dtype = "u1"
         shape = (records.size(inputs),)
     numeric_modality = "image" if dtype == "u1" and len(shape) > 1 else "tabular"
@@ -86,7 +110,10 @@ def read_items(
 
 
 def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
-    """Convert a table to items, matching columns and classes by name and resizing images. Raises InvalidDataError."""
+    """Convert a table to items, matching columns and classes by name and resizing images.
+
+    A row with too long a text or name is reported and left out. Any other fault raises InvalidDataError.
+    """
     size = items.item_bytes(items.Schema.of(schema))
     limit = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))
     if table.count > limit:
@@ -103,12 +130,18 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
     }
     columns = tuple(matched.values())
     found = []
+    too_long = []
     for where, row in table.rows(matched):
         missing = {name: None for name, spellings in gaps.items() if row[name] in spellings}
         try:
             found.append(_to_item(schema, columns, row | missing))
+        except TooLongError as error:
+            too_long.append(f"{where}, {error.what}, but the campaign takes {error.expected}")
         except InvalidDataError as error:
             raise InvalidDataError(f"{where}, {error.what}", expected=error.expected, remedy=error.remedy) from error
+    if too_long and not found:
+        raise InvalidDataError(f"every row is too long, such as {too_long[0]}", remedy="shorten them")
+    _note_too_long(table, too_long)
     return found
 
 
@@ -131,11 +164,38 @@ def table_cells(schema: ItemSchema, found: Sequence[items.Item]) -> tuple[NDArra
     return numbers.astype(np.float32), np.empty((len(raw), 0), dtype=object)
 
 
-def _with_room_for_names(column: Column, name_bytes: int | None) -> Column:
-    if column.kind != "category":
-        return column
-    longest = max((len(name.encode()) for name in column.names), default=0)
-    return replace(column, shape=(name_bytes or max(MIN_NAME_BYTES, 2 * longest),))
+def _room(table: Table, column: Column, column_count: int) -> int:
+    """Return the bytes that an item reserves for a text or a name, so that the reference's script has no advantage."""
+    profile = table.profiles[column.name]
+    characters = _HEADROOM * max([1, profile.most_characters, *map(len, column.names)])
+    if column.kind == "category":
+        characters = max(characters, MIN_NAME_CHARACTERS)
+    # A huge reference must still fit into one payload.
+    item_limit = min(items.MAX_ITEM_BYTES, items.MAX_PAYLOAD_BYTES // table.count - _ITEM_OVERHEAD)
+    in_any_script = min(BYTES_PER_CHARACTER * characters, item_limit // column_count)
+    return max(in_any_script, characters, _HEADROOM * profile.longest)
+
+
+def _with_classes(label: Column, declared: Sequence[str], report: Report) -> Column:
+    """Append the classes that a label lacks. Each is reported, because it may be a typing error."""
+    new = [name for name in dict.fromkeys(map(to_name, declared)) if name not in label.names]
+    known = {name.casefold(): name for name in label.names}
+    for name in new:
+        if not 0 < len(name) <= MAX_NAME or name in NULLS:
+            expected = f"a name of 1 to {MAX_NAME} characters that does not stand for a missing value"
+            raise InvalidDataError(f"{name[:60]!r} cannot be a class", expected=expected)
+        report(f"declared the new class {name!r}, which has no example; the reference has {abbreviate(label.names)}")
+        similar = [known[each] for each in difflib.get_close_matches(name.casefold(), known)]
+        if similar:
+            report(f"  WARNING: did you mean {' or '.join(map(repr, similar))}? {name!r} is a separate class")
+    return replace(label, names=(*label.names, *new))
+
+
+def _note_too_long(table: Table, reasons: Sequence[str]) -> None:
+    for reason in reasons[:_SHOWN_ROWS]:
+        table.report(f"left out {reason}")
+    if len(reasons) > _SHOWN_ROWS:
+        table.report(f"left out {len(reasons) - _SHOWN_ROWS:,} more row(s) of {table.name} that are too long")
 
 
 def _note_categories(table: Table, name: str, column: Column) -> set[str]:

@@ -19,7 +19,7 @@ from unicodedata import ucd_3_2_0
 import numpy as np
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import items, records
+from hydra_node.datasets import items, records, unicode
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
@@ -34,7 +34,7 @@ DEFAULT_EXTRA_PERCENT, MAX_EXTRA_PERCENT = 50, 400
 _GRAY_SPREAD = 2  # the mean difference between channels that compression may leave in a gray photo
 _WANT = re.compile(r"(?:(?P<title>[^=<>]*):\s)?(?P<conditions>.*?)(?:\s\+(?P<extra>\d{1,9})%)?", re.DOTALL)
 _CONDITION = re.compile(r"(.+?)(!=|<=|>=|=|<|>)(.*)")
-_STRAY_SYNTAX = re.compile(r"^=|\sand\s.*[=<>]|\s[0-9]+%$")
+_STRAY_SYNTAX = re.compile(r"^=|\sand\s.*[=<>]|[\s+][0-9]+%$")
 _COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
     "=": operator.eq,
     "!=": operator.ne,
@@ -104,6 +104,15 @@ def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[WantedGroup
     return tuple(_parse(option, schema) for option in options)
 
 
+def wanted_classes(options: Sequence[str], columns: Sequence[Column]) -> list[str]:
+    """Return the classes that the values of `--want` ask for, known or not. Raises HydraError for a malformed one."""
+    subjects = {"class"} - {column.name for column in columns}
+    subjects |= {column.name for column in with_role(columns, "label")}
+    conditions = chain.from_iterable(_read(option)[0].conditions for option in options)
+    named = [each.value for each in conditions if each.subject in subjects and each.comparison == "="]
+    return [name for name in named if not _STRAY_SYNTAX.search(name)]
+
+
 def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
     """Raise HydraError or InvalidDataError unless every condition can be tested on a campaign's items."""
     subjects = _subjects(schema)
@@ -167,6 +176,15 @@ def find_groups(schema: ItemSchema, wants: Sequence[WantedGroup], found: Sequenc
 
 
 def _parse(option: str, schema: ItemSchema) -> WantedGroup:
+    want, has_rate = _read(option)
+    check_wants([want], schema)
+    if has_rate or is_editable(want, schema):
+        return want
+    return want.replace(extra_percent=DEFAULT_EXTRA_PERCENT)
+
+
+def _read(option: str) -> tuple[WantedGroup, bool]:
+    """Return the group as it is written, and whether it states a rate."""
     invalid = f"invalid --want {option[:200]!r}"
     example = 'a group such as "Older women: sex=Female,age>65 +50%"'
     parts = _WANT.fullmatch(option.strip())
@@ -184,10 +202,7 @@ def _parse(option: str, schema: ItemSchema) -> WantedGroup:
         want = WantedGroup.from_dict(fields)
     except ValidationError as error:
         raise HydraError(f"{invalid}: {error}", expected=example) from error
-    check_wants([want], schema)
-    if parts["extra"] or is_editable(want, schema):
-        return want
-    return want.replace(extra_percent=DEFAULT_EXTRA_PERCENT)
+    return want, bool(parts["extra"])
 
 
 def _subjects(schema: ItemSchema) -> dict[str, _Subject]:
@@ -211,8 +226,9 @@ def _is_photo(schema: ItemSchema) -> bool:
 def _measure(schema: ItemSchema, columns: Sequence[Column], features: bytes) -> dict[str, Any]:
     """Return an item's cells or measures by name."""
     if schema.modality == "text":
-        text = re.sub(rb"[\0-\3]+", b" ", features)  # padding, and the marks of a conversation's roles
-        return {"words": len(text.split()), "mentions": _searchable(text.decode(errors="replace"))}
+        spaced = re.sub(rb"[\0-\3]+", b" ", features)  # padding, and the marks of a conversation's roles
+        text = spaced.decode(errors="replace")
+        return {"words": len(unicode.words(text)), "mentions": _searchable(text)}
     if _is_photo(schema):
         pixels = np.frombuffer(features, np.uint8).astype(np.int64).reshape(schema.shape[0] * schema.shape[1], -1)
         is_gray = np.ptp(pixels, axis=1).sum() <= _GRAY_SPREAD * len(pixels)
@@ -243,7 +259,7 @@ def _searchable(text: str) -> str:
     """Return a text's words without case or punctuation, with a space before and after each."""
     # Unicode 3.2 is the one version that all Python releases share.
     separators = {ord(each): " " for each in set(text) if ucd_3_2_0.category(each)[0] not in "LMN"}
-    words = ucd_3_2_0.normalize("NFC", text.translate(separators)).casefold().split()
+    words = unicode.words(ucd_3_2_0.normalize("NFC", text.translate(separators)).casefold())
     return f" {' '.join(words)} "
 
 

@@ -21,9 +21,9 @@ TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
 TEXTS = {"a.csv": "text,label\nhello,cat\nbye,dog\n"}
 
 
-def collected(folder, reference, submission):
+def collected(folder, reference, submission, **choices):
     with open_table(write_files(folder / "reference", reference), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table))
+        schema = ItemSchema(**infer_schema(table, **choices))
     found = read_items(write_files(folder / "submission", submission), schema, report=print)
     ipfs = Memory()
     entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
@@ -132,10 +132,10 @@ def test_images_are_resized_and_stay_images(tmp_path, capsys):
     ("reference", "submission", "reason"),
     [
         (TABLE, "a,b,color,label\n1,2,red,cow\n", "line 2, column 'label': 'cow' is not one of cat, dog"),
-        (TABLE, f"a,b,color,label\n1,2,{'x' * 65},cat\n", "line 2, column 'color': 'x+' has 65 bytes"),
+        (TABLE, f"a,b,color,label\n1,2,{'x' * 193},cat\n", "line 2, column 'color': 'x+' has 193 bytes"),
         (TABLE, "a,b,color,label\n1,2,r\u202eed,cat\n", "line 2, column 'color': .* is not a plain name"),
         (TABLE, "a,c,color,label\n1,2,red,cat\n", "no column 'b'"),
-        (TEXTS, "text,label\nfar too long,cat\n", "line 2, column 'text': the text has 12 bytes"),
+        (TEXTS, f"text,label\n{'x' * 31},cat\n", "line 2, column 'text': the text has 31 bytes"),
     ],
 )
 def test_mismatches_are_rejected(tmp_path, reference, submission, reason):
@@ -146,3 +146,21 @@ def test_mismatches_are_rejected(tmp_path, reference, submission, reason):
 def test_columns_must_match_the_item_shape():
     with pytest.raises(ValueError, match="do not match"):
         ItemSchema(dtype="u1", shape=(2,), scale=1, classes=2, columns=({"name": "a", "kind": "number"},))
+
+
+@pytest.mark.parametrize("letter", "aகአ好")
+def test_texts_and_names_fit_in_every_script_and_a_longer_one_costs_only_itself(tmp_path, capsys, letter):
+    texts = f"text,label\n{letter * 31},cat\n{letter * 10},dog\n"
+    assert accepted(tmp_path / "texts", TEXTS, {"b.csv": texts}) == {"text": [letter * 10], "label": ["dog"]}
+    assert "b.csv, line 2, column 'text': the text has" in capsys.readouterr().out
+    rows = f"a,b,color,label\n1,2,{letter * 193},cat\n1,2,{letter * 64},cat\n"
+    assert accepted(tmp_path / "rows", TABLE, {"b.csv": rows})["color"] == [letter * 64]
+
+
+def test_classes_are_declared_without_examples(tmp_path, capsys):
+    reference, submission = {"a.csv": "text,label\nhello,cat"}, {"b.csv": "text,label\nmoo,cow"}
+    wants = ["label=Cats +100%", "class=cow", "label!=dog", "label=cat 50%"]
+    data = collected(tmp_path, reference, submission, new_classes=["cow", "cat"], wants=wants)
+    assert data.columns[-1].names == ("cat", "cow", "Cats")
+    assert named_values(data)["label"] == ["cow"]
+    assert "did you mean 'cat'? 'Cats' is a separate class" in capsys.readouterr().out
