@@ -107,6 +107,8 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     # Maximum wei for a top-scoring item, before extra pay; none: distribute the entire reward.
     price_wei: Annotated[int, Meta(gt=0)] | None = None
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for
+    # ISO 639 codes of the accepted languages, the reference's main one first; empty unless the items are texts.
+    languages: Annotated[tuple[Annotated[str, Meta(pattern=r"^[a-z]{2,3}\Z")], ...], Meta(max_length=256)] = ()
     models: dict[Literal["encoder", "language"], PinnedModel] = msgspec.field(default_factory=dict)  # by role
     # Reference items per class and then per wanted group, for display only.
     reference_counts: tuple[Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)], ...] = ()
