@@ -2,6 +2,7 @@
 pragma solidity 0.8.28;
 
 import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
+import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
 import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
@@ -14,13 +15,50 @@ import {Result} from "./Voting.sol";
 
 /// @param revealSeconds The last part of the job's duration. Commitments are accepted before it.
 /// @param maxItems Items per submission.
-/// @param maxSubmissions With `maxItems`, bounds the work that validators accept.
+/// @param maxSubmissions With `maxTotalItems`, bounds the work that validators accept.
 /// @param bond Wei deposited with each submission until its data has proved available.
+/// @param maxTotalItems Items of all submissions together.
+/// @param strangerFee The base of an uninvited submission's fee, in wei. It makes splitting a lot among accounts costly.
 struct CampaignTerms {
     uint32 revealSeconds;
     uint32 maxItems;
     uint16 maxSubmissions;
     uint96 bond;
+    uint32 maxTotalItems;
+    uint96 strangerFee;
+    bool invitedOnly;
+}
+
+/// @notice What a contributor commits to.
+/// @param itemCount The most items that it may reveal.
+/// @param invitation The key of the invitation that it uses; zero for a stranger.
+/// @param promisedItems The most items that a stranger lets invitations place ahead of its own.
+/// @param redemption For the first use of a link: its key's EIP-712 signature of `Redeem`.
+struct Lot {
+    bytes32 commitment;
+    uint32 itemCount;
+    address invitation;
+    uint64 promisedItems;
+    bytes redemption;
+}
+
+/// @notice A sponsor's word for one contributor. Its key is that contributor's address, or that of a link's secret.
+/// @param holder The only account that may use it; zero while a link is unused.
+/// @param late Whether a stranger had committed before it was made. Its items are then not paid first.
+struct Invitation {
+    address holder;
+    uint32 maxItems;
+    uint32 usedItems;
+    bool late;
+}
+
+/// @notice What a campaign has taken in. Revoking a submission frees nothing.
+/// @param promisedItems The sum of the caps of the invitations that are paid first.
+struct Intake {
+    uint32 submissions;
+    uint32 itemCount;
+    uint64 promisedItems;
+    bool hasStranger;
 }
 
 enum SubmissionState {
@@ -36,6 +74,7 @@ struct Submission {
     address contributor;
     SubmissionState state;
     bool shown;
+    uint32 itemCount;
     address payer;
     bytes32 commitment;
 }
@@ -47,28 +86,39 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
 
     uint256 public constant MIN_CAPACITY = 64;
     uint256 public constant MAX_CAPACITY = 4096;
-    bytes32 private constant COMMIT_TYPEHASH =
-        keccak256("Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)");
+    /// @dev Its eighth power times any reward fits in 256 bits.
+    uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
+    uint256 private constant STRANGER_FEE_DIVISOR = 4;
+    bytes32 private constant COMMIT_TYPEHASH = keccak256(
+        "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
+        "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+    );
+    bytes32 private constant REDEEM_TYPEHASH = keccak256("Redeem(uint256 jobId,address contributor)");
 
     IERC20 public immutable token;
     JobEscrow public immutable escrow;
     uint96 public immutable minSubmissionFee;
     uint96 public immutable maxBond;
 
-    mapping(uint256 jobId => uint256) public submissionCount;
+    mapping(uint256 => Intake) private _intakes;
+    mapping(uint256 jobId => mapping(address key => Invitation)) private _invitations;
     mapping(uint256 => CampaignTerms) private _terms;
     mapping(uint256 => Submission) private _submissions;
     /// @dev The final result's penalties: bit `(number - 1) % 256` of word `(number - 1) / 256`.
     mapping(uint256 => uint256[]) private _unavailable;
 
     event CampaignOpened(uint256 indexed jobId, CampaignTerms terms);
+    event Invited(uint256 indexed jobId, address indexed invitation, uint32 maxItems, bool isLink, bool late);
+    event InvitationRevoked(uint256 indexed jobId, address indexed invitation);
     event Committed(
         uint256 indexed submissionId,
         uint256 indexed jobId,
         address indexed contributor,
         bytes32 commitment,
         address payer,
-        uint256 fee
+        uint256 fee,
+        uint32 itemCount,
+        address invitation
     );
     event Revealed(
         uint256 indexed submissionId,
@@ -89,6 +139,13 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
 
     error CommitClosed(uint256 jobId);
     error CampaignFull(uint256 jobId, uint256 limit);
+    error TooManyItems(uint256 itemCount, uint256 room);
+    error NotSponsor(uint256 jobId, address caller);
+    error NotInvited(uint256 jobId, address contributor);
+    error AlreadyInvited(uint256 jobId, address invitation);
+    /// @notice The invitation does not exist, or has been used.
+    error NotRevocable(uint256 jobId, address invitation);
+    error MorePromised(uint256 jobId, uint256 promisedItems);
     error SignatureExpired(uint256 deadline);
     error InvalidSignature(address signer);
     error OutsideRevealWindow(uint256 jobId, uint40 commitEnd, uint40 revealEnd);
@@ -113,10 +170,37 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         emit CampaignOpened(jobId, terms_);
     }
 
+    /// @notice Invite contributors as the campaign's sponsor, each for up to `maxItems` items.
+    /// @param isLink Whether the keys belong to links. A link serves the first account that uses it.
+    function invite(uint256 jobId, address[] calldata keys, uint32 maxItems, bool isLink) external {
+        _requireSponsor(jobId);
+        if (_hasClosed(jobId, escrow.job(jobId))) revert CommitClosed(jobId);
+        Bounds.check("maxItems", maxItems, 1, _terms[jobId].maxTotalItems);
+        bool late = _intakes[jobId].hasStranger;
+        for (uint256 i = 0; i < keys.length; ++i) {
+            address key = keys[i];
+            Bounds.check("address", uint160(key), 1, type(uint160).max);
+            if (_invitations[jobId][key].maxItems != 0) revert AlreadyInvited(jobId, key);
+            _invitations[jobId][key] = Invitation(isLink ? address(0) : key, maxItems, 0, late);
+            if (!late) _intakes[jobId].promisedItems += maxItems;
+            emit Invited(jobId, key, maxItems, isLink, late);
+        }
+    }
+
+    /// @notice Revoke an unused invitation as the campaign's sponsor.
+    function revokeInvitation(uint256 jobId, address invitation) external {
+        _requireSponsor(jobId);
+        Invitation memory entry = _invitations[jobId][invitation];
+        if (entry.maxItems == 0 || entry.usedItems != 0) revert NotRevocable(jobId, invitation);
+        if (!entry.late) _intakes[jobId].promisedItems -= entry.maxItems;
+        delete _invitations[jobId][invitation];
+        emit InvitationRevoked(jobId, invitation);
+    }
+
     /// @notice Commit to a submission. Needs an allowance of the bond and `submissionFee`.
     /// @param maxFee The highest submission fee that the caller accepts.
-    function commit(uint256 jobId, bytes32 commitment, uint256 maxFee) external returns (uint256 submissionId) {
-        return _commit(jobId, msg.sender, commitment, maxFee);
+    function commit(uint256 jobId, Lot calldata lot, uint256 maxFee) external returns (uint256 submissionId) {
+        return _commit(jobId, msg.sender, lot, maxFee);
     }
 
     /// @notice Commit for a contributor that needs neither ether nor tokens. The caller pays the fee and the bond.
@@ -124,18 +208,17 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     function commitFor(
         uint256 jobId,
         address contributor,
-        bytes32 commitment,
+        Lot calldata lot,
         uint256 maxFee,
         uint256 deadline,
         bytes calldata signature
     ) external returns (uint256 submissionId) {
         if (block.timestamp > deadline) revert SignatureExpired(deadline);
-        bytes32 hash =
-            keccak256(abi.encode(COMMIT_TYPEHASH, jobId, contributor, commitment, _useNonce(contributor), deadline));
+        bytes32 hash = _commitHash(jobId, contributor, lot, _useNonce(contributor), deadline);
         if (!SignatureChecker.isValidSignatureNow(contributor, _hashTypedDataV4(hash), signature)) {
             revert InvalidSignature(contributor);
         }
-        return _commit(jobId, contributor, commitment, maxFee);
+        return _commit(jobId, contributor, lot, maxFee);
     }
 
     /// @notice Reveal a submission after the commit window, when it can no longer be copied. Anyone with the salt may.
@@ -151,7 +234,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         Submission storage entry = _submissions[submissionId];
         if (entry.state != SubmissionState.Committed) revert WrongSubmissionState(submissionId, entry.state);
         (uint256 jobId, address contributor) = (submissionId >> 32, entry.contributor);
-        _checkReveal(jobId, itemCount, cid);
+        _checkReveal(jobId, cid);
+        Bounds.check("itemCount", itemCount, 1, entry.itemCount);
         bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash, salt);
         if (revealed != entry.commitment) revert CommitmentMismatch(submissionId);
         (entry.state, entry.shown) = (SubmissionState.Revealed, true);
@@ -198,16 +282,29 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         escrow.checkTerms(job);
         uint32 minWindow = escrow.limits().minWindow;
         Bounds.check("revealSeconds", terms_.revealSeconds, minWindow, job.duration - minWindow);
-        Bounds.check("maxItems", terms_.maxItems, 1, type(uint32).max);
+        Bounds.check("maxItems", terms_.maxItems, 1, MAX_TOTAL_ITEMS);
+        Bounds.check("maxTotalItems", terms_.maxTotalItems, terms_.maxItems, MAX_TOTAL_ITEMS);
         Bounds.check("maxSubmissions", terms_.maxSubmissions, MIN_CAPACITY, MAX_CAPACITY);
         Bounds.check("bond", terms_.bond, 0, maxBond);
+        uint256 maxStrangerFee = uint256(minSubmissionFee) + job.reward / STRANGER_FEE_DIVISOR;
+        Bounds.check("strangerFee", terms_.strangerFee, minSubmissionFee, maxStrangerFee);
     }
 
-    /// @notice The fee that submission `number` burns. The fees of a full campaign exceed its reward.
-    function submissionFee(uint256 jobId, uint256 number) public view returns (uint256) {
-        uint256 capacity = _terms[jobId].maxSubmissions;
-        if (number > capacity) revert CampaignFull(jobId, capacity);
-        return minSubmissionFee + escrow.job(jobId).reward * (number ** 4 - (number - 1) ** 4) / capacity ** 4;
+    /// @notice The fee that submission `number` burns, if it adds `itemCount` items to `earlierItems`.
+    /// @dev Using up either the submissions or the items costs more than the reward, even with invitations. The curve for
+    /// items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
+    function submissionFee(uint256 jobId, uint256 number, uint256 earlierItems, uint256 itemCount, bool invited)
+        public
+        view
+        returns (uint256 fee)
+    {
+        (uint256 slots, uint256 room) = (_terms[jobId].maxSubmissions, _terms[jobId].maxTotalItems);
+        if (number > slots) revert CampaignFull(jobId, slots);
+        if (earlierItems + itemCount > room) revert TooManyItems(itemCount, room - earlierItems);
+        uint256 reward = escrow.job(jobId).reward;
+        fee = invited ? minSubmissionFee : _terms[jobId].strangerFee;
+        fee += reward * (number ** 4 - (number - 1) ** 4) / slots ** 4;
+        fee += reward * ((earlierItems + itemCount) ** 8 - earlierItems ** 8) / room ** 8;
     }
 
     /// @notice The commitment to a submission. It names the contributor, so that a copy cannot be revealed.
@@ -235,33 +332,86 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         return _terms[jobId];
     }
 
+    function intake(uint256 jobId) external view returns (Intake memory) {
+        return _intakes[jobId];
+    }
+
     function submission(uint256 submissionId) external view returns (Submission memory) {
         return _submissions[submissionId];
     }
 
-    function _commit(uint256 jobId, address contributor, bytes32 commitment, uint256 maxFee)
+    function _commit(uint256 jobId, address contributor, Lot memory lot, uint256 maxFee)
         private
         returns (uint256 submissionId)
     {
         Job memory job = escrow.job(jobId);
-        bool open = job.kind == Kind.Campaign && job.state == State.Active && job.cancelledAt == 0;
-        if (!open || block.timestamp >= job.workEnd - _terms[jobId].revealSeconds) revert CommitClosed(jobId);
-        uint256 fee = submissionFee(jobId, ++submissionCount[jobId]);
+        if (job.state != State.Active || _hasClosed(jobId, job)) revert CommitClosed(jobId);
+        Bounds.check("itemCount", lot.itemCount, 1, _terms[jobId].maxItems);
+        if (lot.invitation == address(0)) _admitStranger(jobId, contributor, lot);
+        else _useInvitation(jobId, contributor, lot);
+        uint256 fee = _takeRoom(jobId, lot);
         Bounds.check("submission fee", fee, 0, maxFee);
-        submissionId = jobId << 32 | submissionCount[jobId];
-        _submissions[submissionId] = Submission(contributor, SubmissionState.Committed, false, msg.sender, commitment);
-        emit Committed(submissionId, jobId, contributor, commitment, msg.sender, fee);
+        submissionId = jobId << 32 | _intakes[jobId].submissions;
+        _submissions[submissionId] =
+            Submission(contributor, SubmissionState.Committed, false, lot.itemCount, msg.sender, lot.commitment);
+        emit Committed(submissionId, jobId, contributor, lot.commitment, msg.sender, fee, lot.itemCount, lot.invitation);
         if (!job.hasWork) escrow.recordWork(jobId);
         escrow.credit(address(0), fee);
         token.deposit(msg.sender, address(escrow), fee + _terms[jobId].bond);
     }
 
-    function _checkReveal(uint256 jobId, uint32 itemCount, string calldata cid) private view {
+    function _admitStranger(uint256 jobId, address contributor, Lot memory lot) private {
+        if (_terms[jobId].invitedOnly) revert NotInvited(jobId, contributor);
+        Intake storage taken = _intakes[jobId];
+        // Otherwise a sponsor that sees this transaction pending could invite itself ahead of it.
+        if (taken.promisedItems > lot.promisedItems) revert MorePromised(jobId, taken.promisedItems);
+        taken.hasStranger = true;
+    }
+
+    function _useInvitation(uint256 jobId, address contributor, Lot memory lot) private {
+        Invitation storage entry = _invitations[jobId][lot.invitation];
+        if (entry.maxItems != 0 && entry.holder == address(0)) {
+            // The signature names the contributor, so it is of no use to anyone who sees it.
+            bytes32 digest = _hashTypedDataV4(keccak256(abi.encode(REDEEM_TYPEHASH, jobId, contributor)));
+            if (ECDSA.recover(digest, lot.redemption) != lot.invitation) revert InvalidSignature(lot.invitation);
+            entry.holder = contributor;
+        }
+        if (entry.holder != contributor) revert NotInvited(jobId, contributor);
+        uint32 room = entry.maxItems - entry.usedItems;
+        if (lot.itemCount > room) revert TooManyItems(lot.itemCount, room);
+        entry.usedItems += lot.itemCount;
+    }
+
+    function _takeRoom(uint256 jobId, Lot memory lot) private returns (uint256 fee) {
+        Intake storage taken = _intakes[jobId];
+        taken.submissions += 1;
+        fee = submissionFee(jobId, taken.submissions, taken.itemCount, lot.itemCount, lot.invitation != address(0));
+        taken.itemCount += lot.itemCount;
+    }
+
+    function _requireSponsor(uint256 jobId) private view {
+        if (msg.sender != escrow.job(jobId).sponsor) revert NotSponsor(jobId, msg.sender);
+    }
+
+    function _hasClosed(uint256 jobId, Job memory job) private view returns (bool) {
+        if (job.kind != Kind.Campaign || job.cancelledAt != 0 || job.endedAt != 0) return true;
+        return block.timestamp >= job.workEnd - _terms[jobId].revealSeconds;
+    }
+
+    function _commitHash(uint256 jobId, address contributor, Lot calldata lot, uint256 nonce, uint256 deadline)
+        private
+        pure
+        returns (bytes32)
+    {
+        bytes memory signed = abi.encode(lot.commitment, lot.itemCount, lot.invitation, lot.promisedItems);
+        return keccak256(bytes.concat(abi.encode(COMMIT_TYPEHASH, jobId, contributor), signed, abi.encode(nonce, deadline)));
+    }
+
+    function _checkReveal(uint256 jobId, string calldata cid) private view {
         (uint40 commitEnd, uint40 revealEnd) = deadlines(jobId);
         if (block.timestamp < commitEnd || block.timestamp >= revealEnd) {
             revert OutsideRevealWindow(jobId, commitEnd, revealEnd);
         }
-        Bounds.check("itemCount", itemCount, 1, _terms[jobId].maxItems);
         Bounds.checkCid(cid);
     }
 

@@ -37,8 +37,8 @@ FUNCTIONS = {
         "request_withdraw stake stake_of total_weight_at withdraw"
     ),
     "SubmissionRegistry": (
-        "check_terms commit deadlines max_bond nonces open_campaign reveal revoke settle_bond submission "
-        "submission_count submission_fee terms"
+        "check_terms commit deadlines intake invite max_bond min_submission_fee nonces open_campaign reveal revoke "
+        "revoke_invitation settle_bond submission submission_fee terms"
     ),
     "TrainingRegistry": (
         "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join leave "
@@ -52,7 +52,7 @@ EVENTS = {
     "JobEscrow": "Claimed Collected JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid PayoutSuspended ResultProposed RoundFailed RoundOpened RoundSettled",
     "StakeManager": "Allocated LeaseChanged Slashed Staked WeightChanged WithdrawRequested Withdrawn",
-    "SubmissionRegistry": "BondSettled CampaignOpened Committed Revealed Revoked",
+    "SubmissionRegistry": "BondSettled CampaignOpened Committed InvitationRevoked Invited Revealed Revoked",
     "TrainingRegistry": (
         "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted TrainerBanned "
         "TrainerJoined TrainerLeft TrainingOpened"

@@ -32,6 +32,7 @@ CAMPAIGN_TERMS = (
     "--classes=10",
     f"--scale={MAX_PIXEL}",
     "--reward=1000 HYDRA",
+    "--items=1000",
     "--bond=2 HYDRA",
     "--validator-fee=30 HYDRA",
     "--commit-seconds=90",  # of chain time, which `TimeWarp` advances once everyone has acted

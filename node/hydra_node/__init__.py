@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from hydra_node.compute.spec import SgdSpec as SgdSpec
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
+    from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
     from hydra_node.roles.sponsor.networks import classify as classify
     from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
     from hydra_node.swarm.huggingface import train as train
@@ -77,6 +78,7 @@ _MODULES = {
     "AdamWSpec": "compute.spec",
     "Balance": "client.account",
     "Campaign": "client.campaigns",
+    "CampaignInvitation": "protocol.campaigns.invitations",
     "CampaignRequest": "client.requests",
     "CampaignStatus": "client.campaigns",
     "Client": "client.client",

@@ -75,6 +75,7 @@ class Topic(StrEnum):
     NOTHING_TO_CLAIM = auto()
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
     # A sponsor
+    INVITED_LATE = auto()
     KEEP_RUNNING = auto()
     MODEL_NOT_PINNED = auto()
     NO_VALIDATORS = auto()

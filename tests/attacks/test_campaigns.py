@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from hydra_node.chain.bindings.events import ResultProposed, Revealed, RoundSettled, VoteOpened
+from hydra_node.chain.bindings.events import Committed, ResultProposed, Revealed, RoundSettled, VoteOpened
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
@@ -59,7 +59,9 @@ def profit(world: World, *names: str) -> int:
 
 def unpaid(world: World, submission: int) -> int:
     """Return how much less than the entire budget the only honest contributor has made, after its submission fee."""
-    fee = world.client("honest").submissions.submission_fee(*divmod(submission, 2**32))
+    history = world.client("honest").history
+    history.refresh()
+    fee = history.find(Committed, submission_id=submission)[0].fee
     return BUDGET - fee - profit(world, "honest")
 
 

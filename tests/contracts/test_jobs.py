@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from brownie import network, reverts
+from brownie import ZERO_ADDRESS, network, reverts
 from merkle import Tree
 from world import (
     BOND,
@@ -34,7 +34,11 @@ from world import (
 )
 
 TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
-COMMIT = "Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)"
+COMMIT = (
+    "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
+    "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+)
+ITEMS = CONTENT[1]
 
 
 def rewards(job, amounts):
@@ -43,13 +47,18 @@ def rewards(job, amounts):
 
 
 def submit(world, job):
-    """Commit for the contributor at the sponsor's expense, and as the stranger, who never reveals. Return the IDs."""
+    """Commit for an invitee at the sponsor's expense, and as the stranger, who never reveals. Return the IDs."""
     registry, contributor, deadline = world.submissions, world.contributor, now() + HOUR
     commitment = registry.commitmentOf(job, contributor, *CONTENT)
-    (signature,) = sign([contributor], registry, COMMIT, job, contributor.address, commitment, 0, deadline)
-    signed = (job, contributor, commitment, HYDRA, deadline, signature)
+    is_link = False
+    world.send("submission, invite", world.sponsor, registry.invite, job, [contributor], ITEMS, is_link)
+    lot = (commitment, ITEMS, contributor.address, 0)
+    (signature,) = sign([contributor], registry, COMMIT, job, contributor.address, *lot, 0, deadline)
+    signed = (job, contributor, (*lot, b""), HYDRA, deadline, signature)
     world.send("submission, sponsored commit", world.sponsor, registry.commitFor, *signed)
-    world.send("submission, commit", world.stranger, registry.commit, job, HASH, HYDRA)
+    world.send(
+        "submission, commit", world.stranger, registry.commit, job, (HASH, ITEMS, ZERO_ADDRESS, ITEMS, b""), HYDRA
+    )
     wait_until(registry.deadlines(job)[0])
     world.send("submission, reveal", world.sponsor, registry.reveal, job << 32 | 1, *CONTENT)
     return job << 32 | 1, job << 32 | 2
@@ -79,7 +88,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     for number in submissions:
         world.send("submission, settle the bond", world.stranger, world.submissions.settleBond, number)
 
-    fees = [world.submissions.submissionFee(job, number) for number in (1, 2)]
+    fees = [world.submissions.submissionFee(job, number, (number - 1) * ITEMS, ITEMS, number == 1) for number in (1, 2)]
     assert world.balances(world.contributor, world.sponsor, world.stranger) == [
         earned.total,
         sponsor - earned.total - FEE - OPENING_FEE - fees[0],

@@ -271,7 +271,7 @@ contract Handler is Coalition {
 
     /// @dev EVE commits to data that she never reveals, or joins as a trainer that cheats and is accused.
     function _intrude(uint256 id) private {
-        if (attempt(EVE, address(submissions), abi.encodeCall(submissions.commit, (id, SALT, FUNDS)))) {
+        if (attempt(EVE, address(submissions), abi.encodeCall(submissions.commit, (id, lotOf(SALT), FUNDS)))) {
             _bonds += submissions.terms(id).bond;
             _records[id].allowance -= int96(0.1 ether + submissions.terms(id).bond);
         }

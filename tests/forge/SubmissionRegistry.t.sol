@@ -15,7 +15,7 @@ contract SubmissionRegistryTest is World {
 
     function test_bounds_of_terms() public {
         eq(submissions.terms(ID).maxSubmissions, 300);
-        submissions.checkTerms(offer, CampaignTerms(DURATION - WINDOW, 1, 4096, 100 ether));
+        submissions.checkTerms(offer, CampaignTerms(DURATION - WINDOW, 1, 4096, 100 ether, 1, 0.1 ether, false));
         _invalid(WINDOW - 1, 1, 64, 0);
         _invalid(DURATION - WINDOW + 1, 1, 64, 0);
         _invalid(WINDOW, 0, 64, 0);
@@ -40,9 +40,9 @@ contract SubmissionRegistryTest is World {
     function test_fees() public {
         eq(FUNDS - balance(WORKER), SUBMISSION_BOND + 0.1 ether + REWARD / 300 ** 4);
         outOfRange();
-        submissions.commit(ID, SALT, 0.1 ether);
+        submissions.commit(ID, lotOf(SALT), 0.1 ether);
         fails(SubmissionRegistry.CampaignFull.selector);
-        submissions.submissionFee(ID, 301);
+        submissions.submissionFee(ID, 301, 0, 1, false);
     }
 
     function test_a_relayer_pays_for_a_contributor_without_tokens() public {
@@ -55,14 +55,14 @@ contract SubmissionRegistryTest is World {
         fails(SubmissionRegistry.InvalidSignature.selector);
         _relay(99, deadline);
         _revoke(FIRST + 1, person(99));
-        eq(balance(STRANGER), FUNDS - submissions.submissionFee(ID, 2));
+        eq(balance(STRANGER), FUNDS - submissions.submissionFee(ID, 2, 1, 1, false));
     }
 
     function test_invalid_reveals() public {
         bytes32 commitment = submissions.commitmentOf(ID, WORKER, SALT, 1, CID, SALT, SALT, SALT);
         require(submissions.submission(FIRST).commitment == commitment);
         by(STRANGER);
-        submissions.commit(ID, commitmentBy(ID, WORKER), FUNDS);
+        submissions.commit(ID, lotOf(commitmentBy(ID, WORKER)), FUNDS);
         fails(SubmissionRegistry.OutsideRevealWindow.selector);
         show(FIRST);
         _reachReveal();
@@ -70,7 +70,7 @@ contract SubmissionRegistryTest is World {
         show(FIRST + 1);
         for (uint256 i = 0; i < 3; ++i) {
             outOfRange();
-            submissions.reveal(FIRST, SALT, [0, 1001, 1][i], i == 2 ? "" : CID, SALT, SALT, SALT);
+            submissions.reveal(FIRST, SALT, [0, 2, 1][i], i == 2 ? "" : CID, SALT, SALT, SALT);
         }
         show(FIRST);
         fails(SubmissionRegistry.WrongSubmissionState.selector);
@@ -114,7 +114,7 @@ contract SubmissionRegistryTest is World {
     }
 
     function _invalid(uint32 revealSeconds, uint32 items, uint16 capacity, uint96 bond) private {
-        campaignTerms = CampaignTerms(revealSeconds, items, capacity, bond);
+        campaignTerms = CampaignTerms(revealSeconds, items, capacity, bond, 1, 0.1 ether, false);
         outOfRange();
         open(Kind.Campaign, SPONSOR);
     }
@@ -131,12 +131,14 @@ contract SubmissionRegistryTest is World {
     }
 
     function _relay(uint256 signer, uint256 deadline) private {
-        bytes32 hash =
-            keccak256("Commit(uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline)");
-        hash = keccak256(abi.encode(hash, ID, person(99), SALT, 0, deadline));
+        bytes32 hash = keccak256(
+            "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
+            "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+        );
+        hash = keccak256(abi.encode(hash, ID, person(99), SALT, 1, address(0), 0, 0, deadline));
         bytes memory signed = signature(signer, "Hydra submissions", address(submissions), hash);
         by(STRANGER);
-        submissions.commitFor(ID, person(99), SALT, FUNDS, deadline, signed);
+        submissions.commitFor(ID, person(99), lotOf(SALT), FUNDS, deadline, signed);
     }
 
     function _revoke(uint256 submissionId, address who) private {

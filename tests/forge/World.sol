@@ -10,7 +10,7 @@ import {HydraToken} from "../../contracts/HydraToken.sol";
 import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/JobEscrow.sol";
 import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
 import {Role, StakeManager} from "../../contracts/StakeManager.sol";
-import {CampaignTerms, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
+import {CampaignTerms, Lot, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
 import {Accusation, Attempt, Certificate, Docket, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
 import {Ballot, Result, Vote, Voter, Voting} from "../../contracts/Voting.sol";
 import {System} from "./System.sol";
@@ -66,7 +66,7 @@ abstract contract World {
     /// @dev The number of validators, and the terms of the next job.
     uint256 internal validators;
     JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
-    CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND);
+    CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND, 64_000, 0.1 ether, false);
     TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1);
 
     /// @notice Six equal validators, so that every draw gives each three tickets and any four are a quorum.
@@ -247,9 +247,13 @@ abstract contract World {
         return keccak256(abi.encode(block.chainid, submissions, id, who, content, SALT));
     }
 
+    function lotOf(bytes32 commitment) internal pure returns (Lot memory) {
+        return Lot(commitment, 1, address(0), 0, "");
+    }
+
     function submit(uint256 id, address who) internal returns (uint256) {
         by(who);
-        return submissions.commit(id, commitmentBy(id, who), type(uint256).max);
+        return submissions.commit(id, lotOf(commitmentBy(id, who)), type(uint256).max);
     }
 
     function show(uint256 submissionId) internal {

@@ -4,6 +4,8 @@ from eth_utils.address import is_checksum_address, is_hex_address, to_checksum_a
 
 from hydra_node.errors import HydraError
 
+ZERO_ADDRESS = "0x" + "0" * 40
+
 
 def parse_address(text: str) -> str:
     """Return the checksummed address. Mixed-case input must satisfy EIP-55. Raises `HydraError`."""

@@ -19,6 +19,7 @@ _COMMANDS = {
     "campaign appeal": "campaign.appeal",
     "campaign cancel": "campaign.cancel",
     "campaign create": "campaign.create",
+    "campaign invite": "campaign.invite",
     "campaign list": "listing.list_campaigns",
     "campaign show": "campaign.show",
     "campaign wait": "campaign.wait",

@@ -1,10 +1,11 @@
 """The sponsor's path from a reference set to an open campaign."""
 
+import asyncio
 from collections.abc import Sequence
-from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 
+from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.client import reference
@@ -18,22 +19,38 @@ from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.events import Listener
-from hydra_node.protocol.campaigns.capacity import Capacity, default_max_items
+from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.protocol.campaigns.terms import Offer, check_campaign, default_bond, default_fee, default_window
+from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
+from hydra_node.protocol.campaigns.terms import (
+    STRANGER_FEE_DIVISOR,
+    InvalidTermsError,
+    Offer,
+    check_campaign,
+    default_bond,
+    default_fee,
+    default_reveal_seconds,
+    default_window,
+    finality_seconds,
+)
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.inviting import invite_once
+
+MIN_DEFAULT_ITEMS = 100
 
 
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
+    invited = list(dict.fromkeys(map(parse_address, _as_tuple(request.invite))))
     with open_table(request.reference, request.columns, session.note) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
+            instructions=request.instructions,
             item_schema=infer_schema(
                 table,
                 text_bytes=request.text_bytes,
@@ -56,22 +73,24 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     key = request_key(request, client.currency, "reference", "encoder", "language_model")
     resumed = resume_opening(session, key)
     if resumed:
+        invite_once(client, resumed, invited, session.report)
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
     models = reference.locate_models(schema, request.encoder, request.language_model, session.note)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
-    offer, terms = _quote(client, request, Capacity(schema, len(examples), request.max_submissions, 0, sizes))
+    empty = Capacity(schema, len(examples), request.max_submissions, request.max_items or 0, sizes)
+    offer, terms, price = quote_campaign(client, request, empty)
     decided = {
         "max_items": terms.max_items,
-        "price_wei": positive_amount(request.price, client.currency) if request.price != "" else None,
+        "price_wei": price,
         "wants": wants,
         "reference_counts": count_reference(schema, wants, examples),
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(session, policy, examples)
-    _confirm(session, policy, offer, terms)
+    _confirm(session, policy, offer, terms, price)
 
     async def open_and_follow(report: Listener) -> int:
         node = Node(session)
@@ -80,6 +99,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
             published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
             number = await sponsor.open_campaign(published, offer, terms, key=key)
+            await asyncio.to_thread(invite_once, client, number, invited, report)
             await follow(sponsor, node, report, number, wait=wait)
         return number
 
@@ -91,22 +111,39 @@ def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
     return (texts,) if isinstance(texts, str) else tuple(texts)
 
 
-def _quote(client: ChainClient, request: CampaignRequest, capacity: Capacity) -> tuple[Offer, CampaignTerms]:
-    """Fill in the terms that the sponsor left open. Raises HydraError unless validators would accept them."""
+def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacity) -> tuple[Offer, CampaignTerms, int]:
+    """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
+
+    Raises:
+        HydraError: The contracts or the validators would refuse them.
+    """
     parse = client.currency.parse
     reward = positive_amount(request.reward, client.currency)
-    max_items = request.max_items or default_max_items(capacity, request.window, client.ceilings)
-    capacity = replace(capacity, max_items=max_items)
+    wanted = max(empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
+    if wanted < MIN_ITEMS:
+        raise InvalidTermsError(f"{wanted} items are too few", expected=f"at least {MIN_ITEMS}", remedy="raise --items")
+    capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
     window = request.window or default_window(client, capacity.window)
-    offer = Offer(reward, fee, request.commit_seconds + request.reveal_seconds, window)
-    terms = CampaignTerms(request.reveal_seconds, max_items, request.max_submissions, bond)
+    reveal_seconds = request.reveal_seconds or default_reveal_seconds(client, request.commit_seconds)
+    offer = Offer(reward, fee, request.commit_seconds + reveal_seconds, window)
+    price = max(1, (reward - fee) // wanted)
+    stranger_fee = min(FEE_ITEMS * price, reward // STRANGER_FEE_DIVISOR)
+    terms = CampaignTerms(
+        reveal_seconds=reveal_seconds,
+        max_items=capacity.max_items,
+        max_submissions=request.max_submissions,
+        bond=bond,
+        max_total_items=capacity.max_total_items,
+        stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
+        invited_only=request.invited_only,
+    )
     capacity.check(window)
     capacity.check_ceilings(client.ceilings)
     require_tokens(client, reward + client.escrow.opening_fee(reward))
     check_campaign(client, offer, terms)
-    return offer, terms
+    return offer, terms, price
 
 
 def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence[Item]) -> None:
@@ -118,13 +155,29 @@ def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence
     reference.warn_of_pixel_scale(session.report, items.to_arrays(policy.item_schema, examples[:256])[0])
 
 
-def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms) -> None:
+def seconds_until_pay(client: ChainClient, offer: Offer, terms: CampaignTerms) -> int:
+    """Return how long after the end of the commit phase a full campaign with these terms is expected to pay."""
+    limits = client.escrow.limits()
+    appeal_seconds = limits.appeal_seconds + limits.appeal_windows * offer.window
+    return terms.reveal_seconds + settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
+
+
+def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, price: int) -> None:
     client = session.signer
-    session.note(f"capacity: {terms.max_submissions} submissions of up to {terms.max_items:,} items")
+    amount = client.currency.format
+    session.note(
+        f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
+    )
+    session.note(f"price: {amount(price)} an item, for {(offer.reward - offer.validator_fee) // price:,} items")
+    if not terms.invited_only:
+        session.note(f"an uninvited contributor pays {amount(terms.stranger_fee)} a submission, and earns no bonus")
+    session.note(
+        f"it is open for {format_wait(offer.duration - terms.reveal_seconds)}; the pay and your dataset follow within "
+        f"about {format_wait(seconds_until_pay(client, offer, terms))}"
+    )
     if policy.sealed:
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + offer.window)
         session.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
-    amount = client.currency.format
     session.confirm(
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
         f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"

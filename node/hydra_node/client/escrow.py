@@ -49,7 +49,7 @@ from hydra_node.roles.sponsor.funding import Sponsor, format_refund
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that the caller can do without."""
 
-_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "price", "bond")
+_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "bond")
 
 T = TypeVar("T")
 

@@ -79,6 +79,7 @@ class CampaignRequest:
             least 22 distinct items, and better 120 or more.
         reward: The total to escrow. What is not spent is refunded.
         title: A short description of the requested data.
+        instructions: What contributors should know before they collect it.
         columns: How to read the reference, such as which column has the labels.
         text_bytes: The longest text. Default: room for twice the reference's longest, in any script.
         new_classes: Classes to collect although the reference has no example of them.
@@ -89,13 +90,16 @@ class CampaignRequest:
         licenses: Those under which contributors may submit.
         consent: The statement that they must accept.
         sealed: Whether submissions are encrypted for the validators and the sponsor.
-        price: The highest reward for an item, before extra pay. Default: no cap.
+        items: How many items you want. An ordinary one earns the reward, less the validators' fee, over this number.
+            Default: as many as the reference has, and at least 100.
+        invite: The addresses of contributors that you trust. See `Campaign.invite`.
+        invited_only: Whether only invited contributors may submit.
         max_items: The most items in a submission. Default: by their size.
         max_items_each: The most paid items of one contributor.
         max_submissions: The capacity, from 64 to 4096. Fees rise steeply toward it.
         bond: The deposit for a submission. Default: 2 tokens (testnet: 0.2).
         commit_seconds: For how long contributors can submit.
-        reveal_seconds: The time that follows, in which their nodes reveal the data.
+        reveal_seconds: The time that follows, in which their nodes reveal the data. Default: by the commit phase.
         window: Seconds for each phase of the validators' vote. Default: by size.
         validator_fee: The validators' part of the reward. Default: 5%.
         request_id: A new name opens a second campaign for an otherwise equal request.
@@ -104,6 +108,7 @@ class CampaignRequest:
     reference: str | Path
     reward: Amount
     title: str = "training data"
+    instructions: str = ""
     columns: ReadOptions = field(default_factory=ReadOptions)
     text_bytes: int | None = None
     new_classes: Sequence[str] = ()
@@ -114,13 +119,15 @@ class CampaignRequest:
     licenses: Sequence[str] = ("CC0-1.0",)
     consent: str = CONSENT
     sealed: bool = False
-    price: Amount = ""
+    items: int | None = None
+    invite: Sequence[str] = ()
+    invited_only: bool = False
     max_items: int | None = None
     max_items_each: int | None = None
     max_submissions: int = 64
     bond: Amount = ""
     commit_seconds: int = 3600
-    reveal_seconds: int = 3600
+    reveal_seconds: int | None = None
     window: int | None = None
     validator_fee: Amount = ""
     request_id: str = ""

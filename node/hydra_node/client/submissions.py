@@ -1,16 +1,19 @@
 """A contributor's path from a file to its pay, and the handle of a submission."""
 
 import asyncio
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Revealed
-from hydra_node.chain.contracts.actions import max_submission_fee
+from hydra_node.chain.contracts.actions import max_submission_fee, submission_fee
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import Projection, project_events
 from hydra_node.chain.enums import SubmissionState
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.client import background
 from hydra_node.client.account import require_tokens
 from hydra_node.client.datasets import Dataset
@@ -26,10 +29,14 @@ from hydra_node.events import Forgotten, Listener, Scored
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait
 from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
+from hydra_node.roles.contributor.admission import Admission, find_admission, key_of, redemption_message
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 
 
@@ -41,8 +48,9 @@ class SubmissionStatus:
         state: "committed", "revealed", "scored", "revoked", "missed" if it was not revealed in time, or "unavailable"
             if validators could not fetch it.
         reveal_until_at: The deadline, while it is still to be revealed.
-        items: Its number of items, which the chain learns at the reveal.
+        items: Its number of items.
         claimed_wei: What its contributor has claimed from the campaign.
+        pay_expected_at: By when it should be paid unless somebody appeals, while that can be told.
     """
 
     submission: int
@@ -51,6 +59,7 @@ class SubmissionStatus:
     reveal_until_at: int | None
     items: int
     claimed_wei: int
+    pay_expected_at: int | None
 
 
 class Submission(Handle[Scored]):
@@ -124,9 +133,10 @@ def _store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
 
 
 def submit(
-    session: Session, campaign: int, file: Path, columns: ReadOptions, license_name: str, *, wait: bool
+    session: Session, campaign: int, file: Path, columns: ReadOptions, license_name: str, *, invitation: str, wait: bool
 ) -> Submission:
     """Commit to a file's items, unless that is done. See `Campaign.submit`."""
+    link_key = key_of(invitation, campaign) if invitation else None
     node = Node(session)
 
     async def prepare(report: Listener) -> tuple[CampaignPolicy, PreparedSubmission, bool]:
@@ -154,7 +164,13 @@ def submit(
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if not is_committed:
-        session.confirm(_question(client, campaign, policy, prepared.item_count, license_name))
+        admission = _admit(client, campaign, link_key)
+        admission.require_room(prepared.item_count)
+        prepared = replace(prepared, admission=admission)
+        for line in _prospects(client, campaign, policy, admission):
+            session.note(line)
+        invited = admission.invitation is not None
+        session.confirm(_question(client, campaign, policy, prepared.item_count, license_name, invited=invited))
     try:
         return Submission(session, session.run(contribute))
     except BaseException:
@@ -163,12 +179,54 @@ def submit(
         raise
 
 
-def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str) -> str:
-    """Return what a contributor must agree to. Raises InvalidOptionError if the wallet cannot pay for it."""
+def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admission:
+    client.history.refresh()
+    if link_key is None:
+        return find_admission(client.history, campaign, client.address)
+    admission = find_admission(client.history, campaign, client.address, link_key.address)
+    return replace(admission, redemption=link_key.sign_typed_data(redemption_message(client, campaign, client.address)))
+
+
+def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admission: Admission) -> Iterator[str]:
+    """Yield what a contributor should know about its pay before it commits."""
+    job = job_state(client.history, campaign)
+    if policy.instructions:
+        yield f"the sponsor writes: {' '.join(policy.instructions.split())}"
+    if policy.price_wei:
+        yield (
+            f"an accepted item earns up to {client.currency.format(policy.price_wei)} before bonuses; "
+            f"{committed_items(client.history, campaign):,} of {policy.wanted_items(job.reward - job.validator_fee):,} "
+            "wanted items are submitted, and beyond that number the pay is shared"
+        )
+    invitation = admission.invitation
+    if invitation:
+        yield f"you are invited for {invitation.room:,} more items, so your bonuses count"
+    else:
+        yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
+    if admission.promised_items and not (invitation and invitation.paid_first):
+        yield (
+            f"up to {admission.promised_items:,} items are promised to invited contributors; "
+            "they and their bonuses are paid before you, which can leave nothing"
+        )
+    now = chain_time(client.rpc)
+    pay_at = expected_pay_at(client.history, campaign, now, finality_seconds(client))
+    if pay_at:
+        yield f"the pay is expected within {format_wait(pay_at - now)}, by {format_timestamp(pay_at)}"
+
+
+def _question(
+    client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str, *, invited: bool
+) -> str:
+    """Return what a contributor must agree to. Raises HydraError if the wallet cannot pay, or could only lose."""
     bond = client.submissions.terms(campaign).bond
-    fee = client.submissions.submission_fee(campaign, client.submissions.submission_count(campaign) + 1)
+    fee = submission_fee(client, campaign, items, invited=invited)
+    if policy.price_wei and fee >= items * policy.price_wei:
+        raise HydraError(
+            f"the fee of {client.currency.format(fee, 'up')} exceeds the price of {items} items",
+            remedy="fees rise steeply as a campaign fills: submit fewer items, or choose another campaign",
+        )
     require_tokens(client, bond + fee)
-    most = client.currency.format(max_submission_fee(client, campaign), "up")
+    most = client.currency.format(max_submission_fee(client, campaign, items, invited=invited), "up")
     sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
     return (
         f"Submit {pluralize(items, 'item')}{sealed} under {licence} to '{policy.title}', "
@@ -184,13 +242,16 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     client.history.refresh()
     projection = project_events(client.history.all())
     now = chain_time(client.rpc)
+    finality = finality_seconds(client)
     found = []
     for number, each in projection.submissions.items():
         if each.contributor == address:
             state = submission_status(projection, number, now)
             reveal_until = projection.campaigns[each.job_id].reveal_end if state == "committed" else None
             claimed = projection.claimed.get((each.job_id, address), 0)
-            found.append(SubmissionStatus(number, each.job_id, state, reveal_until, each.item_count, claimed))
+            is_pending = state in ("committed", "revealed")
+            pay_at = expected_pay_at(client.history, each.job_id, now, finality) if is_pending else None
+            found.append(SubmissionStatus(number, each.job_id, state, reveal_until, each.item_count, claimed, pay_at))
     return found
 
 

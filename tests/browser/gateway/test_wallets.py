@@ -29,7 +29,8 @@ INJECT = "window.ethereum = provider;"
 SIGN = """async () => {
   const { contributor } = await import("/static/wallet.js");
   const { chain } = await (await fetch("/data/campaigns")).json();
-  return contributor(chain).signCommit(1, { commitment: `0x${"0".repeat(64)}`, nonce: 0, deadline: 1 });
+  const lot = { commitment: `0x${"0".repeat(64)}`, itemCount: 12, invitation: chain.registry, promisedItems: 0 };
+  return contributor(chain).signCommit(1, { ...lot, nonce: 0, deadline: 1 });
 }"""
 
 

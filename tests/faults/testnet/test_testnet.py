@@ -62,7 +62,7 @@ async def collect_data(cluster: Cluster, seed: int) -> str:
     """Play the campaign and return its dataset's CID."""
     first = 37 * seed % 1000
     reference = save(cluster.folder / "reference.npz", first, first + 240)
-    schema = (f"--reference={reference}", "--classes=10", "--scale=16", "--max-items=200")
+    schema = (f"--reference={reference}", "--classes=10", "--scale=16", "--max-items=200", "--reveal-seconds=3600")
     await cluster.spawn(Node(SPONSOR), NODE, "campaign", "create", *schema, LICENSE, *TERMS)
     campaign = (await cluster.event(SPONSOR, "campaign_created"))["campaign"]
     for index, name in enumerate(CONTRIBUTORS):

@@ -18,7 +18,7 @@ from hydra_node.chain.contracts.actions import commit_submission, open_job, stak
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.wallet.keystore import Wallet
-from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
+from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, stranger_lot
 from tests.support.chain.history import read_events
 from tests.support.chain.network import Network
 
@@ -33,7 +33,7 @@ def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     stake(client, Role.TRAINER, 30 * HYDRA)
     job_id = open_job(client, JOB, CAMPAIGN)
     form_committee(network.treasury, job_id)
-    submission_id = commit_submission(client, job_id, b"\x07" * 32)
+    submission_id = commit_submission(client, job_id, stranger_lot(b"\x07" * 32))
 
     events = read_events(client.events, start)
     expected = [JobOpened, CampaignOpened, DrawRequested, CommitteeDrawn, Accepted, Allocated, Committed]
@@ -42,7 +42,7 @@ def test_events_of_all_contracts_are_in_chain_order(network: Network) -> None:
     committed = next(event for event in events if isinstance(event, Committed))
     assert (committed.submission_id, committed.job_id, committed.commitment) == (submission_id, job_id, b"\x07" * 32)
     assert committed.contributor == committed.payer == client.address
-    assert committed.fee == client.submissions.submission_fee(job_id, 1)
+    assert committed.fee == client.submissions.submission_fee(job_id, 1, 0, committed.item_count, invited=False)
     block = network.rpc.request("eth_getBlockByNumber", hex(committed.block), False)
     assert committed.block_hash == bytes.fromhex(block["hash"][2:])
     assert committed.timestamp == int(block["timestamp"], 16)

@@ -87,7 +87,11 @@ def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
         (10**7, 300, "lower --commit-seconds"),
     ):
         with pytest.raises(InvalidTermsError, match=advice):
-            check_campaign(client, Offer(USDC, USDC // 20, commit + reveal, 300), CampaignTerms(reveal, 20, 64, 0))
+            check_campaign(
+                client,
+                Offer(USDC, USDC // 20, commit + reveal, 300),
+                CampaignTerms(reveal, 20, 64, 0, 1280, USDC // 100, invited_only=False),
+            )
     actions.stake(client, Role.VALIDATOR, 2 * USDC)
     skip_time(client, client.stakes.maturity_seconds() + 1)
     client.stakes.mature(client.address)

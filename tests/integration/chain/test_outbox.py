@@ -14,7 +14,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import FeeTooLowError, TransactionReplacedError, TransactionStatusUnknownError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
-from tests.support.chain.committee import CAMPAIGN, JOB, form_committee
+from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, stranger_lot
 from tests.support.chain.network import Network, balance, gift, mining_stopped, submit
 
 GWEI = 10**9
@@ -44,10 +44,10 @@ def test_repeated_commitment_posts_one_bond(network: Network) -> None:
     sponsor, contributor = network.client(tokens=30 * HYDRA), network.client(tokens=20 * HYDRA)
     campaign = open_job(sponsor, JOB, CAMPAIGN)
     form_committee(network.treasury, campaign)
-    numbers = [commit_submission(contributor, campaign, b"\x07" * 32) for _ in range(2)]
+    numbers = [commit_submission(contributor, campaign, stranger_lot(b"\x07" * 32)) for _ in range(2)]
     assert len(set(numbers)) == 1
     assert contributor.token.balance_of(contributor.address) == 19 * HYDRA - sponsor.submissions.submission_fee(
-        campaign, 1
+        campaign, 1, 0, CAMPAIGN.max_items, invited=False
     )
 
 

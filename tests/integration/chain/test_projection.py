@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.bindings.structs import Result, TrainingTerms
 from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.contracts.lifecycle import advance, current_phase
-from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time
+from tests.support.chain.committee import CAMPAIGN, JOB, decide, form_committee, skip_time, stranger_lot
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 
@@ -24,8 +24,8 @@ def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     assert current_phase(client, campaign).label == "waiting for validators to accept"
 
     form_committee(network.treasury, campaign)
-    commit_submission(client, campaign, b"\x07" * 32)
-    client.submissions.revoke(commit_submission(client, campaign, b"\x08" * 32))
+    commit_submission(client, campaign, stranger_lot(b"\x07" * 32))
+    client.submissions.revoke(commit_submission(client, campaign, stranger_lot(b"\x08" * 32)))
     assert current_phase(client, campaign).label == "accepting data"
 
     skip_time(client, JOB.duration)

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from hydra_node.chain.bindings.events import RoundOpened
+from hydra_node.chain.bindings.events import Committed, RoundOpened
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.events.base import Event
 from hydra_node.chain.rewards import claim
@@ -24,12 +24,13 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
-from hydra_node.roles.contributor.submit import commit_authorization, commitment_of
+from hydra_node.roles.contributor.admission import commit_authorization
+from hydra_node.roles.contributor.submit import commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.scoring.report import verify
-from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.training.pretrained import save_model
 from tests.support.validator.campaigns import BUDGET, SALT, commit_for, open_campaign
 from tests.support.validator.tiny_models import TEXTS, random_items
@@ -133,8 +134,9 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         dead, data = await campaign.commit(client, campaign.dead(1)), campaign.data()
         revealed = data.reveal_args(str(await asyncio.to_thread(host.ipfs.add, data.payload)))
         commitment = commitment_of(sponsor, campaign.id, phone.address, revealed, SALT)
-        signature = phone.sign_typed_data(commit_authorization(sponsor, campaign.id, phone.address, commitment))
-        submission = commit_for(sponsor, campaign.id, phone.address, commitment, signature)
+        lot = stranger_lot(commitment, TERMS.max_items)
+        signature = phone.sign_typed_data(commit_authorization(sponsor, campaign.id, phone.address, lot))
+        submission = commit_for(sponsor, campaign.id, phone.address, lot, signature)
         skip_time(client, WINDOW)
         await asyncio.gather(campaign.reveal(sponsor, {submission: revealed}), campaign.reveal(client, dead))
         skip_time(client, WINDOW)
@@ -174,7 +176,7 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         assert claim(sponsor, tree, phone.address) == BUDGET
     assert client.token.balance_of(phone.address) == BUDGET
     actions.collect(sponsor)
-    costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.submissions.submission_fee(campaign.id, 2)
+    costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.history.find(Committed)[1].fee
     assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"
 
 
@@ -231,7 +233,7 @@ async def test_a_juror_scores_a_campaign_whose_terms_it_would_have_declined(worl
         with pytest.raises(UnsuitableJobError, match="too short"):
             await assess(services, job)
         form_committee(client, job)
-        actions.commit_submission(client, job, bytes(32))
+        actions.commit_submission(client, job, stranger_lot(bytes(32)))
         skip_time(client, OFFER.duration)
         lifecycle.advance(client, job)
         assert await assess(services, job) < WINDOW

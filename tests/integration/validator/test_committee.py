@@ -36,7 +36,7 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.watch import Watch
-from tests.support.chain.committee import decide, form_committee, skip_time
+from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.validator.bad_voters import Lazy
 from tests.support.validator.validators import HYDRA, POLL_SECONDS, World, eventually, running_world
 
@@ -87,7 +87,9 @@ class Scenario:
     def __init__(self, world: World) -> None:
         world.fund("sponsor", "a", "b", "c")
         self.world, self.sponsor = world, world.client("sponsor")
-        self.job = actions.open_job(self.sponsor, JOB, CampaignTerms(WINDOW, 10, 64, 0))
+        self.job = actions.open_job(
+            self.sponsor, JOB, CampaignTerms(WINDOW, 10, 64, 0, 640, 10**15, invited_only=False)
+        )
         self.logged: list[str] = []
 
     def stake(self, *names: str) -> list[ChainClient]:
@@ -98,7 +100,7 @@ class Scenario:
         return clients
 
     def finish_work(self) -> None:
-        actions.commit_submission(self.sponsor, self.job, bytes(32))
+        actions.commit_submission(self.sponsor, self.job, stranger_lot(bytes(32)))
         skip_time(self.sponsor, JOB.duration)
 
     def propose_falsely(self) -> tuple[ChainClient, ChainClient]:

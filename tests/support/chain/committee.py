@@ -1,7 +1,8 @@
 """A committee of one validator that is driven by direct calls, for tests without a validator process."""
 
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import TrainerJoined
-from hydra_node.chain.bindings.structs import Attempt, Ballot, CampaignTerms, Certificate, JobTerms, Result
+from hydra_node.chain.bindings.structs import Attempt, Ballot, CampaignTerms, Certificate, JobTerms, Lot, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.moves import Move, move_digest
@@ -11,7 +12,15 @@ from hydra_node.chain.tx.transactions import Receipt
 
 MAX_BLOCKS = 20
 JOB = JobTerms(bytes(range(32)), "bafy", reward=20 * 10**18, validator_fee=10**18, duration=7200, window=600)
-CAMPAIGN = CampaignTerms(reveal_seconds=600, max_items=10, max_submissions=64, bond=10**18)
+CAMPAIGN = CampaignTerms(
+    reveal_seconds=600,
+    max_items=10,
+    max_submissions=64,
+    bond=10**18,
+    max_total_items=640,
+    stranger_fee=10**17,
+    invited_only=False,
+)
 
 
 def skip_time(client: ChainClient, seconds: int) -> None:
@@ -64,3 +73,8 @@ def begin_training(member: ChainClient, job_id: int) -> None:
     member.history.refresh()
     attempt = Attempt([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
     make_move(member, job_id, attempt)
+
+
+def stranger_lot(commitment: bytes, item_count: int = CAMPAIGN.max_items) -> Lot:
+    """Return what an uninvited contributor commits to."""
+    return Lot(commitment, item_count, ZERO_ADDRESS, 0, b"")

@@ -15,7 +15,7 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     for number, campaign in held.campaigns.items():
         assert campaign.terms == client.submissions.terms(number)
         assert (campaign.commit_end, campaign.reveal_end) == tuple(client.submissions.deadlines(number))
-    assert len(held.submissions) == sum(client.submissions.submission_count(number) for number in held.campaigns)
+    assert len(held.submissions) == sum(client.submissions.intake(number).submissions for number in held.campaigns)
     for number, known in held.submissions.items():
         actual = client.submissions.submission(number)
         assert (known.contributor, known.state) == (actual.contributor, actual.state)

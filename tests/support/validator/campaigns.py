@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.chain.bindings.events import Committed
+from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import wait_until
@@ -18,6 +19,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import read_items
 from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
 from hydra_node.roles.sponsor.funding import Sponsor
+from tests.support.chain.committee import stranger_lot
 from tests.support.submissions import prepare
 from tests.support.validator.digits_campaign import SCHEMA
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
@@ -50,8 +52,8 @@ class Campaign:
     async def commit(self, client: ChainClient, reveals: Sequence[RevealArgs]) -> dict[int, RevealArgs]:
         """Commit without storing anything, and return the reveals by submission ID."""
         await asyncio.to_thread(client.token.approve, client.submissions.address, OFFER.reward)
-        commitments = (commitment_of(client, self.id, client.address, each, SALT) for each in reveals)
-        ids = [await asyncio.to_thread(actions.commit_submission, client, self.id, each) for each in commitments]
+        lots = (stranger_lot(commitment_of(client, self.id, client.address, each, SALT), each[1]) for each in reveals)
+        ids = [await asyncio.to_thread(actions.commit_submission, client, self.id, each) for each in lots]
         return dict(zip(ids, reveals, strict=True))
 
     async def reveal(self, client: ChainClient, committed: dict[int, RevealArgs]) -> None:
@@ -61,12 +63,13 @@ class Campaign:
         )
 
 
-def commit_for(client: ChainClient, campaign: int, contributor: str, commitment: bytes, signature: bytes) -> int:
+def commit_for(client: ChainClient, campaign: int, contributor: str, lot: Lot, signature: bytes) -> int:
     """Pay the fee and bond for a signed `commit_authorization` and return the submission ID."""
     registry = client.submissions
-    fee, deadline = actions.max_submission_fee(client, campaign), registry.deadlines(campaign).commit_end
+    fee = actions.max_submission_fee(client, campaign, lot.item_count, invited=False)
+    deadline = registry.deadlines(campaign).commit_end
     with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
-        receipt = registry.send("commitFor", campaign, contributor, commitment, fee, deadline, signature)
+        receipt = registry.send("commitFor", campaign, contributor, lot, fee, deadline, signature)
     return receipt.event(Committed).submission_id
 
 

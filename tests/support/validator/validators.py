@@ -36,7 +36,15 @@ PASSWORD = "a password of a test"
 HUNG_SECONDS = 300.0
 POLL_SECONDS = 0.1
 WINDOW = 900
-TERMS = CampaignTerms(reveal_seconds=WINDOW, max_items=200, max_submissions=64, bond=HYDRA)
+TERMS = CampaignTerms(
+    reveal_seconds=WINDOW,
+    max_items=200,
+    max_submissions=64,
+    bond=HYDRA,
+    max_total_items=12_800,
+    stranger_fee=HYDRA // 1000,
+    invited_only=False,
+)
 OFFER = Offer(reward=1000 * HYDRA, validator_fee=50 * HYDRA, duration=2 * WINDOW, window=WINDOW)
 """The windows are long enough for slow machines; `World.time_warp` skips the idle time."""
 T = TypeVar("T")

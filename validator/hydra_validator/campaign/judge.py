@@ -5,7 +5,7 @@ import hashlib
 import math
 from collections import Counter
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from hydra_node.chain.amounts import pluralize
@@ -22,6 +22,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
+from hydra_node.protocol.campaigns.invitations import standings
 from hydra_node.protocol.campaigns.keys import Access, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
@@ -51,7 +52,7 @@ from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidR
 MIN_STALL_SECONDS, MAX_STALL_SECONDS = 15.0, 300.0
 DOUBT_PERCENT = 1
 """Share of the rewards that may move without fault, since library releases may differ on borderline items."""
-_SMALLER = "lower --max-items or --max-submissions"
+_SMALLER = "lower --items, --max-items or --max-submissions"
 _UNUSABLE = (
     InvalidCidError,
     InvalidPolicyError,
@@ -97,6 +98,7 @@ class CampaignJudge(Judge):
             campaign = await self._load()
             terms = self._terms
             capacity = campaign.scoring.capacity(terms.max_submissions, min(campaign.policy.max_items, terms.max_items))
+            capacity = replace(capacity, max_total_items=terms.max_total_items)
             capacity.check(self._job.window)
             await self._watch.call(lambda: capacity.check_ceilings(self._client.ceilings))
             await asyncio.to_thread(self._check_machine, capacity)
@@ -206,7 +208,9 @@ class CampaignJudge(Judge):
     def _reveals(self) -> list[Reveal]:
         """Return the submissions in commit order. The contracts fix them before the round can open."""
         revoked = {event.submission_id for event in self._find(Revoked, deferred=False)}
-        reveals = (Reveal.of(event) for event in self._find(Revealed) if event.submission_id not in revoked)
+        shown = [event for event in self._find(Revealed) if event.submission_id not in revoked]
+        standing = standings(self._history, self.job_id)
+        reveals = (Reveal.of(event, standing[event.submission_id]) for event in shown)
         return sorted(reveals, key=lambda reveal: reveal.id)
 
     def _included(self, inputs: Inputs) -> frozenset[Reveal]:
@@ -412,8 +416,9 @@ class CampaignJudge(Judge):
             return Opinion.WITHHELD
         except (*_UNUSABLE, InvalidScoresError):
             return Opinion.FALSE
-        expected = [(reveal.id, reveal.contributor) for reveal in self._reveals()]
-        return Opinion.UNKNOWN if [(entry.id, entry.contributor) for entry in entries] == expected else Opinion.FALSE
+        expected = [(reveal.id, reveal.contributor, reveal.standing) for reveal in self._reveals()]
+        listed = [(entry.id, entry.contributor, entry.standing) for entry in entries]
+        return Opinion.UNKNOWN if listed == expected else Opinion.FALSE
 
     async def _read_report(self, result: Result) -> report.ScoringReport:
         cid = Cid.parse(result.evidence_cid)

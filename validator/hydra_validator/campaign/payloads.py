@@ -24,6 +24,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
@@ -58,14 +59,15 @@ class Reveal:
     cid: str
     licence_hash: bytes
     consent_hash: bytes
+    standing: Standing = Standing.STRANGER
 
     @classmethod
-    def of(cls, event: Revealed) -> Self:
+    def of(cls, event: Revealed, standing: Standing) -> Self:
         values = (event.items_root, event.item_count, event.cid, event.licence_hash, event.consent_hash)
-        return cls(event.submission_id, event.contributor.lower(), *values)
+        return cls(event.submission_id, event.contributor.lower(), *values, standing)
 
     def rejected(self, fault: str) -> StoredSubmission:
-        return StoredSubmission(self.id, self.contributor, fault=fault)
+        return StoredSubmission(self.id, self.contributor, fault=fault, standing=self.standing)
 
 
 def fault_tag(job_id: int) -> str:
@@ -151,7 +153,9 @@ class Payloads:
             return reveal.rejected(COUNT_DIFFERS)
         if found.items_root != reveal.items_root:
             return reveal.rejected(ROOT_DIFFERS)
-        return StoredSubmission(reveal.id, reveal.contributor, reveal.cid, reveal.item_count, keys)
+        return StoredSubmission(
+            reveal.id, reveal.contributor, reveal.cid, reveal.item_count, keys, standing=reveal.standing
+        )
 
     def close(self) -> None:
         """Stop announcing invalid payloads."""

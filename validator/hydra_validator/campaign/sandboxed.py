@@ -17,6 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee.workers import Workers
@@ -44,6 +45,7 @@ class StoredSubmission(NamedTuple):
     item_count: int = 0
     keys: sealing.Keys | None = None
     fault: str = ""
+    standing: Standing = Standing.STRANGER
 
 
 class PayloadContents(NamedTuple):
@@ -194,9 +196,10 @@ def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, by
 
 def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> Submission:
     if stored.fault:
-        return Submission(stored.id, stored.contributor, (), stored.fault)
+        return Submission(stored.id, stored.contributor, (), stored.fault, stored.standing)
     packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.item_schema, stored.item_count))
-    return Submission(stored.id, stored.contributor, _unpack(policy, packed, stored.item_count, stored.keys))
+    found = _unpack(policy, packed, stored.item_count, stored.keys)
+    return Submission(stored.id, stored.contributor, found, standing=stored.standing)
 
 
 def _unpack(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> tuple[items.Item, ...]:

@@ -204,14 +204,25 @@ class SubmissionRegistry(Contract):
     def check_terms(self, job: structs.JobTerms, terms: structs.CampaignTerms) -> None:
         self.view("checkTerms", job, terms)
 
-    def commit(self, job_id: int, commitment: bytes, max_fee: int, *, key: str | None = None) -> Receipt:
-        return self.send("commit", job_id, commitment, max_fee, key=key)
+    def commit(self, job_id: int, lot: structs.Lot, max_fee: int, *, key: str | None = None) -> Receipt:
+        return self.send("commit", job_id, lot, max_fee, key=key)
 
     def deadlines(self, job_id: int) -> SubmissionRegistryDeadlines:
         return SubmissionRegistryDeadlines(*self.view("deadlines", job_id))
 
+    def intake(self, job_id: int) -> structs.Intake:
+        return self.view("intake", job_id)
+
+    def invite(
+        self, job_id: int, keys: Sequence[str], max_items: int, is_link: bool, *, key: str | None = None
+    ) -> Receipt:
+        return self.send("invite", job_id, keys, max_items, is_link, key=key)
+
     def max_bond(self) -> int:
         return self.view("maxBond")
+
+    def min_submission_fee(self) -> int:
+        return self.view("minSubmissionFee")
 
     def nonces(self, owner: str) -> int:
         return self.view("nonces", owner)
@@ -238,17 +249,17 @@ class SubmissionRegistry(Contract):
     def revoke(self, submission_id: int, *, key: str | None = None) -> Receipt:
         return self.send("revoke", submission_id, key=key)
 
+    def revoke_invitation(self, job_id: int, invitation: str, *, key: str | None = None) -> Receipt:
+        return self.send("revokeInvitation", job_id, invitation, key=key)
+
     def settle_bond(self, submission_id: int, *, key: str | None = None) -> Receipt:
         return self.send("settleBond", submission_id, key=key)
 
     def submission(self, submission_id: int) -> structs.Submission:
         return self.view("submission", submission_id)
 
-    def submission_count(self, job_id: int) -> int:
-        return self.view("submissionCount", job_id)
-
-    def submission_fee(self, job_id: int, number: int) -> int:
-        return self.view("submissionFee", job_id, number)
+    def submission_fee(self, job_id: int, number: int, earlier_items: int, item_count: int, invited: bool) -> int:
+        return self.view("submissionFee", job_id, number, earlier_items, item_count, invited)
 
     def terms(self, job_id: int) -> structs.CampaignTerms:
         return self.view("terms", job_id)

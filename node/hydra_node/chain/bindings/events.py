@@ -114,6 +114,8 @@ class Committed(JobEvent):
     commitment: bytes
     payer: str
     fee: int
+    item_count: int
+    invitation: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +142,19 @@ class DrawRequested(JobEvent):
 class FeePaid(JobEvent):
     account: str
     amount: int
+
+
+@dataclass(frozen=True, slots=True)
+class InvitationRevoked(JobEvent):
+    invitation: str
+
+
+@dataclass(frozen=True, slots=True)
+class Invited(JobEvent):
+    invitation: str
+    max_items: int
+    is_link: bool
+    late: bool
 
 
 @dataclass(frozen=True, slots=True)

@@ -61,6 +61,9 @@ class CampaignTerms:
     max_items: int
     max_submissions: int
     bond: int
+    max_total_items: int
+    stranger_fee: int
+    invited_only: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,10 +169,28 @@ class Account:
 
 
 @dataclass(frozen=True, slots=True)
+class Lot:
+    commitment: bytes
+    item_count: int
+    invitation: str
+    promised_items: int
+    redemption: bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Intake:
+    submissions: int
+    item_count: int
+    promised_items: int
+    has_stranger: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Submission:
     contributor: str
     state: SubmissionState
     shown: bool
+    item_count: int
     payer: str
     commitment: bytes
 

@@ -1,17 +1,19 @@
 """Contract calls that move tokens: deposits, which need an approval first, and the collection of credits."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import Collected, Committed, JobOpened, Transfer
-from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot, TrainingTerms
 from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import Receipt
 
 CONCURRENT_COMMITS = 16
+_CONCURRENT_ITEMS_DIVISOR = 16
 
 
 @contextmanager
@@ -79,18 +81,34 @@ def resume_opening(client: ChainClient, key: str) -> int | None:
     return receipt.event(JobOpened).job_id if receipt else None
 
 
-def max_submission_fee(client: ChainClient, job_id: int) -> int:
-    """Return the fee in wei that a commitment allows for, in case others are mined first."""
+def submission_fee(client: ChainClient, job_id: int, item_count: int, *, invited: bool) -> int:
+    """Return the fee in wei of the next submission. Raises `RevertedError` if it does not fit."""
+    taken = client.submissions.intake(job_id)
+    return client.submissions.submission_fee(job_id, taken.submissions + 1, taken.item_count, item_count, invited)
+
+
+def max_submission_fee(
+    client: ChainClient, job_id: int, item_count: int, *, invited: bool, queued: Sequence[int] = ()
+) -> int:
+    """Return the fee in wei that a commitment allows for, in case others are mined first.
+
+    `queued` has the numbers of items of the caller's own commitments that are not mined yet.
+    """
     registry = client.submissions
-    number = min(registry.submission_count(job_id) + CONCURRENT_COMMITS, registry.terms(job_id).max_submissions)
-    return registry.submission_fee(job_id, number)
+    terms, taken = registry.terms(job_id), registry.intake(job_id)
+    number = min(taken.submissions + len(queued) + CONCURRENT_COMMITS, terms.max_submissions)
+    room = terms.max_total_items
+    # The first half of the room is almost free, so a commitment need not fail over its place in it.
+    filled = max(taken.item_count + sum(queued) + item_count, room // 2) + room // _CONCURRENT_ITEMS_DIVISOR
+    earlier_items = max(0, min(filled, room) - item_count)
+    return registry.submission_fee(job_id, number, earlier_items, item_count, invited)
 
 
-def commit_submission(client: ChainClient, job_id: int, commitment: bytes) -> int:
+def commit_submission(client: ChainClient, job_id: int, lot: Lot) -> int:
     """Post a commitment with its fee and bond, and return the submission ID. Idempotent. Raises `RevertedError`."""
-    fee = max_submission_fee(client, job_id)
+    fee = max_submission_fee(client, job_id, lot.item_count, invited=lot.invitation != ZERO_ADDRESS)
     with ensure_allowance(client, client.submissions.address, client.submissions.terms(job_id).bond + fee):
-        receipt = client.submissions.commit(job_id, commitment, fee, key=f"commit-{job_id}-{commitment.hex()}")
+        receipt = client.submissions.commit(job_id, lot, fee, key=f"commit-{job_id}-{lot.commitment.hex()}")
     return receipt.event(Committed).submission_id
 
 

@@ -22,7 +22,7 @@ class CampaignSummary:
 
 @dataclass(slots=True)
 class SubmissionSummary:
-    """A data submission. `item_count` is zero until it is revealed."""
+    """A data submission. Until it is revealed, `item_count` is what its commitment allows."""
 
     job_id: int
     contributor: str
@@ -83,7 +83,9 @@ def _campaign(state: Projection, event: Event) -> None:
         case events.CampaignOpened():
             state.campaigns[event.job_id] = _schedule(state.jobs[event.job_id], event.terms)
         case events.Committed():
-            state.submissions[event.submission_id] = SubmissionSummary(event.job_id, event.contributor)
+            state.submissions[event.submission_id] = SubmissionSummary(
+                event.job_id, event.contributor, item_count=event.item_count
+            )
         case events.Revealed():
             state.submissions[event.submission_id].state = SubmissionState.REVEALED
             state.submissions[event.submission_id].item_count = event.item_count

@@ -4,6 +4,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, Any
 
+import segno
 import typer
 
 from hydra_node.cli.console.client_options import (
@@ -33,7 +34,7 @@ class CampaignOptions:
     max_submissions: Annotated[int, typer.Option(min=64, max=4096, help="Capacity. Fees rise steeply toward it.")] = 64
     bond: Annotated[str, typer.Option(help="Deposit per submission. Default: 2 tokens (testnet: 0.2).")] = ""
     commit_seconds: Annotated[int, typer.Option(min=1, help="Length of the commit phase.")] = 3600
-    reveal_seconds: Annotated[int, typer.Option(min=1, help="Length of the reveal phase.")] = 3600
+    reveal_seconds: Annotated[int | None, typer.Option(min=1, help="Reveal phase. Default: minutes.")] = None
     window: Annotated[int | None, typer.Option(min=1, help="Seconds per phase of a vote. Default: by size.")] = None
     validator_fee: Annotated[str, typer.Option(help="The validators' part of --reward. Default: 5%.")] = ""
 
@@ -43,6 +44,7 @@ def create(
     reward: Annotated[str, typer.Option(help="Total reward to escrow, such as 1000.")],
     title: Annotated[str, typer.Option(help="Short description of the requested data.")] = "training data",
     *,
+    instructions: Annotated[str, typer.Option(help="What contributors should know before they collect.")] = "",
     columns: SchemaOptions,
     classes: ClassesOption = None,
     text_bytes: Annotated[
@@ -54,7 +56,11 @@ def create(
     licence: Annotated[list[str], typer.Option("--license", "--licence", help="Each accepted license.")] = ["CC0-1.0"],
     consent: Annotated[str, typer.Option(help="Statement that contributors must accept.")] = CONSENT,
     max_items_each: Annotated[int | None, typer.Option(min=1, help="Maximum paid items per contributor.")] = None,
-    price: Annotated[str, typer.Option(help="Maximum reward per item, before extra pay. Default: no cap.")] = "",
+    items: Annotated[
+        int | None, typer.Option(min=12, help="Items wanted, which sets their price. Default: as in the reference.")
+    ] = None,
+    invite: Annotated[list[str], typer.Option(help="Address of a contributor that you trust. Repeatable.")] = [],
+    invited_only: Annotated[bool, typer.Option("--invited-only", help="Accept no submission from strangers.")] = False,
     sealed: Annotated[bool, typer.Option("--sealed", help="Encrypt submissions for validators and you.")] = False,
     options: CampaignOptions,
     request_id: RequestIdOption = "",
@@ -73,6 +79,7 @@ def create(
         reference=reference,
         reward=reward,
         title=title,
+        instructions=instructions,
         columns=columns.read_options(scale=scale, classes=classes),
         text_bytes=text_bytes,
         new_classes=tuple(scoring.new_class or ()),
@@ -83,12 +90,50 @@ def create(
         licenses=tuple(licence),
         consent=consent,
         sealed=sealed,
-        price=price,
+        items=items,
+        invite=tuple(invite),
+        invited_only=invited_only,
         max_items_each=max_items_each,
         request_id=request_id,
         **asdict(options),
     )
     open_client(output, node).create_campaign(request, wait=wait)
+
+
+def invite(
+    number: NumberArgument,
+    address: Annotated[str | None, typer.Argument(help="The contributor. Default: make a link.")] = None,
+    *,
+    max_items: Annotated[
+        int | None, typer.Option(min=12, help="Items that it covers. Default: one submission.")
+    ] = None,
+    gateway: Annotated[str, typer.Option(help="URL of the gateway that the link opens on a phone.")] = "",
+    revoke: Annotated[bool, typer.Option("--revoke", help="Revoke the unused invitation with this key.")] = False,
+    signer: SignerOptions,
+    output: Output,
+) -> None:
+    """Invite a contributor that you trust, by address or by link.
+
+    Invited contributors earn bonuses and pay the lowest fee. They are paid first if you invite them before any
+    stranger has committed. A link is shown only once, and serves the first account that uses it.
+
+    Example: hydra-node campaign invite 1 --max-items 50 --gateway https://gateway.example.org
+    """
+    if revoke and (address is None or max_items or gateway):
+        raise typer.BadParameter("--revoke takes only an invitation's key, as listed by `campaign show`")
+    campaign = open_client(output, signer).campaign(number)
+    if revoke and address is not None:
+        campaign.revoke_invitation(address)
+        output.event("revoked", f"revoked invitation {address}", key=address)
+        return
+    made = campaign.invite(address, max_items=max_items, gateway=gateway)
+    output.event("invitation", f"invitation {made.key} covers {made.max_items:,} items", **asdict(made))
+    if made.link and not output.as_json:
+        output.note(f"give this secret link to one contributor: {made.link}")
+        if gateway:
+            segno.make_qr(made.link).terminal(compact=True)
+        else:
+            output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")
 
 
 def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
@@ -127,22 +172,31 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
     client = open_client(output, chain, swarm)
     status = client.campaign(number).status()
     fields = labeled_state(vars(status))
-    del fields["policy"], fields["coverage"]
-    fields |= _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
+    del fields["policy"], fields["coverage"], fields["invitations"]
+    wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
+    fields = {"number": number} | wanted | fields
     output.details("campaign", fields, client.session.reader.currency)
     if status.policy:
         show_coverage(output, status.coverage)
+    if status.invitations:
+        columns = ("key", "contributor", "used_items", "max_items", "paid_first")
+        rows = [[getattr(each, name) for name in columns] for each in status.invitations]
+        output.table("invitations", columns, rows, "")
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     hidden = ("item_schema", "version", "wants", "reference_counts")
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
-    fields.update(policy.item_schema.to_dict())
+    fields["instructions"] = " ".join(policy.instructions.split()) or None
     fields["columns"] = []
     for column in policy.item_schema.typed_columns():
         text = f"{column.name!r}: {column.describe()}"
-        if column.kind in ("text", "messages"):
+        if column.kind == "image":
+            text += f" of {column.shape[1]} x {column.shape[0]} pixels"
+        elif column.kind == "array":
+            text = f"{column.name!r}: {' x '.join(map(str, column.shape))} numbers"
+        elif column.kind in ("text", "messages"):
             text += f" of up to {column.shape[0]:,} bytes"
         elif column.kind == "category" and column.role == "input":
             text += " or a new name"

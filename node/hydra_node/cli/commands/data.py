@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.cli.console.client_options import (
     AccountOptions,
     DataDirOption,
@@ -19,6 +20,7 @@ from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.node import Node
 from hydra_node.client.submissions import SubmissionStatus
+from hydra_node.errors import HydraError
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
 
@@ -29,6 +31,7 @@ def submit(
     *,
     columns: ColumnOptions,
     licence: LicenseOption = "CC0-1.0",
+    invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
     node: NodeOptions,
     output: InteractiveOutput,
@@ -40,10 +43,18 @@ def submit(
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
     """
+    link = _read_link(invitation) if invitation else ""
     chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
-    submission = chosen.submit(file, columns=columns.read_options(), license_name=licence, wait=wait)
+    submission = chosen.submit(file, columns=columns.read_options(), license_name=licence, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
+
+
+def _read_link(file: Path) -> str:
+    link = read_secret(file) if file.exists() else ""
+    if not link:  # the argument is not quoted, because it may be the link itself
+        raise HydraError("--invitation names no file with a link", remedy="save the link in a file, and pass its path")
+    return link
 
 
 def forget(
@@ -66,7 +77,7 @@ def forget(
 
 
 def status(account: AccountOptions, output: Output) -> None:
-    """List your submissions and their reveal deadlines. No password is required.
+    """List your submissions with their deadlines and the time of pay. No password is required.
 
     Example: hydra-node data status --wallet me
     """

@@ -26,7 +26,7 @@ def gateway(
     behind_proxy: Annotated[bool, typer.Option("--behind-proxy", help="Trust a proxy's X-Forwarded-For.")] = False,
     certificate: Annotated[Path | None, typer.Option(help="PEM certificate chain, to serve HTTPS.")] = None,
     key: Annotated[Path | None, typer.Option(help="PEM private key of the certificate.")] = None,
-    relay_budget: Annotated[str, typer.Option(help="Limit on a day's fees plus open bonds, in tokens.")] = "100",
+    relay_budget: Annotated[str, typer.Option(help="Limit on a day's fees plus open bonds, in tokens.")] = "500",
     gas_budget: Annotated[float, typer.Option(min=0, max=1e6, help="Limit on a day's gas, in ether.")] = 0.1,
     disk_budget: Annotated[int, typer.Option(min=0, help="Limit on the stored submissions, in MiB.")] = 2048,
     campaign: Annotated[list[int], typer.Option(help="Pay only for this campaign. Repeatable. Default: all.")] = [],

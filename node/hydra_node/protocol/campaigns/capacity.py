@@ -9,15 +9,18 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, MIN_ITEMS, ItemSchema
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, ItemSchema
 from hydra_node.protocol.campaigns.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10
 LINK_BYTES_PER_SECOND = 2_500_000
 DEFAULT_MAX_ITEMS = 2000
 DEFAULT_MEMORY_BYTES = 4 * 2**30
-MAX_DEFAULT_WINDOW = 2 * 86_400
-_TIME_MARGIN = 2
+MAX_TOTAL_ITEMS = 2**20  # as in SubmissionRegistry
+PREFERRED_WINDOW = 1200
+LEAST_ROOM, MOST_ROOM = 2, 16
+"""A campaign has room for these multiples of the items that it wants, because some submitted items are rejected."""
+TIME_MARGIN = 2
 _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last two double if the files hold float16
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a matrix of up to this size
@@ -26,8 +29,8 @@ _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier o
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
 _SECONDS_PER_TEXT_BYTE = 3e-6
 _CATEGORY_FEATURES = 64
-_DEGRADED_ITEMS = 192  # versions of reference items that the encoder also reads
-_SMALLER = "lower --max-items, --max-submissions or the size of an item"
+_LOADING_SECONDS = 20  # to import torch and to trace the models
+_SMALLER = "lower --items, --max-items, --max-submissions or the size of an item"
 
 
 def payload_limit(schema: ItemSchema, count: int) -> int:
@@ -37,21 +40,27 @@ def payload_limit(schema: ItemSchema, count: int) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """A campaign in which every submission is as large as its terms admit. `model_bytes` is keyed by role."""
+    """A campaign with as many submissions and items as its terms admit. `model_bytes` is keyed by role."""
 
     schema: ItemSchema
     reference_items: int
     max_submissions: int
     max_items: int
     model_bytes: Mapping[str, int] = field(default_factory=dict)
+    max_total_items: int = MAX_TOTAL_ITEMS
+
+    @property
+    def submitted_items(self) -> int:
+        return min(self.max_total_items, self.max_submissions * self.max_items)
 
     @property
     def rows(self) -> int:
-        return self.reference_items + self.max_submissions * self.max_items
+        return self.reference_items + self.submitted_items
 
     @property
     def disk_bytes(self) -> int:
-        return self.max_submissions * payload_limit(self.schema, self.max_items) + sum(self.model_bytes.values())
+        mean_items = math.ceil(self.submitted_items / max(1, self.max_submissions))
+        return self.max_submissions * payload_limit(self.schema, mean_items) + sum(self.model_bytes.values())
 
     @property
     def memory_bytes(self) -> int:
@@ -83,8 +92,9 @@ class Capacity:
         if self.schema.modality == "text":
             per_item += _SECONDS_PER_TEXT_BYTE * self.schema.shape[0]
         per_pair = 3e-8 + 1e-10 * self._width
-        scoring = (self.rows + _DEGRADED_ITEMS) * (per_item + per_pair * self.rows)
-        return scoring + self.max_submissions * _SUBMISSION_SECONDS
+        scoring = self.rows * (per_item + per_pair * self.rows)
+        loading = _LOADING_SECONDS if self.model_bytes else 0
+        return loading + scoring + self.max_submissions * _SUBMISSION_SECONDS
 
     @property
     def _width(self) -> int:
@@ -102,14 +112,15 @@ class Capacity:
     def window(self) -> int:
         """Seconds per phase. In the commit phase, a validator may have to both fetch and score everything."""
         fetching = self.max_submissions / FETCHES_PER_SECOND + self.disk_bytes / LINK_BYTES_PER_SECOND
-        return math.ceil(fetching + _TIME_MARGIN * self.compute_seconds)
+        return math.ceil(fetching + TIME_MARGIN * self.compute_seconds)
 
     def check(self, window: int) -> None:
         """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
-        size = f"{self.max_submissions} submissions of {self.max_items} items"
+        size = f"{self.max_submissions} submissions with {self.submitted_items} items"
         # The scoring report and the dataset's manifest are one block each.
-        per_submission = max(451 + 2 * self.max_items, 300 + 5 * self.max_items)
-        if self.max_submissions * per_submission + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
+        report = 451 * self.max_submissions + 2 * self.submitted_items
+        manifest = 300 * self.max_submissions + 5 * self.submitted_items
+        if max(report, manifest) + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
             raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
         if window < self.window:
             raise InvalidTermsError(
@@ -123,13 +134,26 @@ class Capacity:
         ceilings.check(_SMALLER, memory=self.memory_bytes, disk=self.disk_bytes)
 
 
-def default_max_items(smallest: Capacity, window: int | None, ceilings: Ceilings) -> int:
-    """Return the most items per submission that fit `window`, or else MAX_DEFAULT_WINDOW, and the memory limit."""
+def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ceilings) -> Capacity:
+    """Give a campaign room for its items.
+
+    Args:
+        empty: The campaign so far. If its `max_items` is zero, one submission may take up to half of the room.
+        wanted: The number of items that the reward pays for.
+        window: The sponsor's choice, if any. Room beyond LEAST_ROOM must fit it, or else PREFERRED_WINDOW.
+        ceilings: The deployment's limits, which that further room must fit too.
+    """
     memory = min(DEFAULT_MEMORY_BYTES, ceilings.memory)
 
-    def exceeds(count: int) -> bool:
-        capacity = replace(smallest, max_items=count)
-        is_too_large = capacity.memory_bytes > memory or capacity.disk_bytes > ceilings.disk
-        return is_too_large or capacity.window > (window or MAX_DEFAULT_WINDOW)
+    def with_room(total: int) -> Capacity:
+        max_items = empty.max_items or min(DEFAULT_MAX_ITEMS, total // LEAST_ROOM)
+        return replace(empty, max_items=max_items, max_total_items=total)
 
-    return MIN_ITEMS + bisect_left(range(MIN_ITEMS + 1, DEFAULT_MAX_ITEMS + 1), True, key=exceeds)
+    def exceeds(total: int) -> bool:
+        capacity = with_room(total)
+        is_too_large = capacity.memory_bytes > memory or capacity.disk_bytes > ceilings.disk
+        return is_too_large or capacity.window > (window or PREFERRED_WINDOW)
+
+    least = LEAST_ROOM * max(wanted, empty.max_items)
+    most = min(MOST_ROOM * wanted, MAX_TOTAL_ITEMS)
+    return with_room(least + bisect_left(range(least + 1, most + 1), True, key=exceeds))

@@ -26,6 +26,8 @@ FLUENCY_TOKENS = 16
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
+FEE_ITEMS = 2
+"""A stranger's submission burns the price of this many items, so that splitting a lot among wallets does not pay."""
 
 
 class InvalidPolicyError(HydraError):
@@ -97,6 +99,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
 
     version: Literal[1] = 1
     title: Annotated[str, Meta(min_length=1, max_length=200)]
+    instructions: Annotated[str, Meta(max_length=2000)] = ""  # for contributors; validators do not read them
     item_schema: ItemSchema
     reference: str  # CID of the sponsor's clean reference set, packed like a submission
     licences: Annotated[tuple[str, ...], Meta(min_length=1, max_length=64)]  # accepted data licenses
@@ -120,6 +123,10 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
         except HydraError as error:
             raise ValueError(str(error)) from error
         check_roles(self.item_schema, self.models)
+
+    def wanted_items(self, budget: int) -> int | None:
+        """Return how many ordinary items `budget` wei pay for, or None without a price."""
+        return budget // self.price_wei if self.price_wei else None
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical JSON, which is the job's `specHash` in the escrow."""

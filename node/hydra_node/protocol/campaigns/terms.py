@@ -15,13 +15,17 @@ DEFAULT_FEE_PERCENT = 5
 USUAL_STAKE_MULTIPLE = 100
 BONDS_PER_STAKE = 50
 MIN_DEFAULT_WINDOW = 300
+MAX_DEFAULT_REVEAL = 3600
+_COMMIT_TO_REVEAL = 10
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
+STRANGER_FEE_DIVISOR = 4  # SubmissionRegistry admits a base fee of up to the reward divided by this
 # The options that set the terms, by the names under which the contracts refuse them.
 _OPTIONS = {
     "bond": "--bond",
     "duration": "--duration",
     "maxItems": "--max-items",
     "maxSubmissions": "--max-submissions",
+    "maxTotalItems": "--items",
     "reward": "--reward",
     "stake": "--min-stake",
     "validatorFee": "--validator-fee",
@@ -74,11 +78,16 @@ def default_window(client: ChainClient, needed: float) -> int:
     """Return the default window for a job whose phases need this many seconds."""
     limits = client.escrow.limits()
     # Validators act on a job only once its block is final, which on some chains takes longer than a small job's phase.
-    ample = min(max(needed, MIN_DEFAULT_WINDOW) + _finality_seconds(client), limits.max_window)
+    ample = min(max(needed, MIN_DEFAULT_WINDOW) + finality_seconds(client), limits.max_window)
     return math.ceil(max(needed, ample, limits.min_window))
 
 
-def _finality_seconds(client: ChainClient) -> int:
+def default_reveal_seconds(client: ChainClient, commit_seconds: int) -> int:
+    """Return the default reveal phase. The longer contributors have waited, the longer their nodes get to return."""
+    return default_window(client, min(commit_seconds // _COMMIT_TO_REVEAL, MAX_DEFAULT_REVEAL))
+
+
+def finality_seconds(client: ChainClient) -> int:
     """Return how long the latest final block took to become final."""
     eth = client.rpc.w3.eth
     latest = eth.get_block("latest")

@@ -55,6 +55,7 @@ from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
+from hydra_node.roles.contributor.admission import Admission, find_admission
 
 log = logging.getLogger(__name__)
 
@@ -68,7 +69,10 @@ RevealArgs = tuple[bytes, int, str, bytes, bytes]
 
 @dataclass(frozen=True, slots=True)
 class PreparedSubmission:
-    """A packed payload, not yet encrypted even if the campaign is `sealed`, and the values to reveal for it."""
+    """A packed payload, not yet encrypted even if the campaign is `sealed`, and the values to reveal for it.
+
+    `admission` has the conditions that the contributor has agreed to. Without it, those at the commitment apply.
+    """
 
     payload: bytes
     items_root: bytes
@@ -76,6 +80,7 @@ class PreparedSubmission:
     licence_hash: bytes
     consent_hash: bytes
     sealed: bool = False
+    admission: Admission | None = None
 
     def reveal_args(self, cid: str) -> RevealArgs:
         return (self.items_root, self.item_count, cid, self.licence_hash, self.consent_hash)
@@ -142,31 +147,6 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
     content = keccak(encode(["bytes32", "uint32", *["bytes32"] * 3], [root, count, keccak(text=cid), *hashes]))
     values = [client.deployment.chain_id, client.submissions.address, campaign, contributor, content, salt]
     return keccak(encode(["uint256", "address", "uint256", "address", "bytes32", "bytes32"], values))
-
-
-def commit_authorization(client: ChainClient, campaign: int, contributor: str, commitment: bytes) -> dict[str, Any]:
-    """Return the JSON-compatible EIP-712 message with which a contributor lets anyone commit for it. Blocking."""
-    registry = client.submissions
-    domain = [
-        ("name", "string", "Hydra submissions"),
-        ("version", "string", "1"),
-        ("chainId", "uint256", client.deployment.chain_id),
-        ("verifyingContract", "address", registry.address),
-    ]
-    message = [
-        ("jobId", "uint256", campaign),
-        ("contributor", "address", contributor),
-        ("commitment", "bytes32", "0x" + commitment.hex()),
-        ("nonce", "uint256", registry.nonces(contributor)),
-        ("deadline", "uint256", registry.deadlines(campaign).commit_end),
-    ]
-    structs = {"EIP712Domain": domain, "Commit": message}
-    return {
-        "types": {key: [{"name": name, "type": kind} for name, kind, _ in fields] for key, fields in structs.items()},
-        "primaryType": "Commit",
-        "domain": {name: value for name, _, value in domain},
-        "message": {name: value for name, _, value in message},
-    }
 
 
 # The contributor's path: commit, reveal, provide the data until it is scored, and claim the reward.
@@ -254,7 +234,7 @@ class Submitter:
         cid = await asyncio.to_thread(self._host.ipfs.add, payload)
         self._served[cid] = payload
         opening = await asyncio.to_thread(self._store_opening, prepared, cid)
-        return await self._commit(opening), opening
+        return await self._commit(opening, prepared.admission), opening
 
     async def _deliver(self, submission: int, opening: Opening) -> int:
         if not self._is_revealed(submission):
@@ -328,36 +308,42 @@ class Submitter:
         content = keccak(prepared.items_root + prepared.licence_hash + prepared.consent_hash + scope.encode())
         return f"job-{self._campaign}-{content.hex()[:32]}"
 
-    async def _commit(self, opening: Opening) -> int:
+    async def _commit(self, opening: Opening, admission: Admission | None) -> int:
         client, campaign = self._client, self._campaign
         submission = await self._find_submission(opening)
         kind = SubmissionCommitted if submission is None else SubmissionResumed
         if submission is None:
-            submission = await asyncio.to_thread(actions.commit_submission, client, campaign, opening.commitment)
+            admission = admission or find_admission(client.history, campaign, client.address)
+            lot = admission.lot(opening.commitment, opening.item_count)
+            submission = await asyncio.to_thread(actions.commit_submission, client, campaign, lot)
         else:
             await self._require_revealable(submission)
-        fee = await asyncio.to_thread(client.submissions.submission_fee, campaign, submission % 2**32)
+        # An endpoint may serve a receipt before its logs.
+        committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
+        fee = committed.fee
         verb = "committed" if kind is SubmissionCommitted else "resumed"
         text = f"submission {submission} {verb}: {opening.item_count} items, fee {client.currency.format(fee)}"
         self._report(kind(text, opening.cid, opening.item_count, fee, submission=submission))
         return submission
 
-    def _submission_id(self, opening: Opening, *, final: bool) -> int | None:
-        """Return the ID of the contributor's submission with this commitment. Others may have copied the commitment."""
+    def _commit_event(self, opening: Opening, *, final: bool = False) -> events.Committed | None:
+        """Return the contributor's own commitment. Others may have copied it."""
         commits = self._find(events.Committed, final=final, contributor=self._client.address, job_id=self._campaign)
-        return next((each.submission_id for each in commits if each.commitment == opening.commitment), None)
+        return next((each for each in commits if each.commitment == opening.commitment), None)
 
     async def _find_submission(self, opening: Opening) -> int | None:
         await asyncio.to_thread(self._client.history.refresh)
-        return self._submission_id(opening, final=False)
+        committed = self._commit_event(opening)
+        return committed.submission_id if committed else None
 
     async def _wait_for_finality(self, opening: Opening) -> int:
         """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber the submissions."""
 
-        def final_id(_job: Job) -> int | None:
-            return self._submission_id(opening, final=True)
+        def when_final(_job: Job) -> events.Committed | None:
+            return self._commit_event(opening, final=True)
 
-        return await lifecycle.wait_for(self._client, self._campaign, final_id, "the commitment was final")
+        committed = await lifecycle.wait_for(self._client, self._campaign, when_final, "the commitment was final")
+        return committed.submission_id
 
     async def _announce_reveal(self, submission: int, advice: str) -> RevealInterrupted:
         """Report when the reveal is due, and return what to report after an interruption."""

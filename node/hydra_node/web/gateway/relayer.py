@@ -18,8 +18,9 @@ from functools import partial
 from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
+from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
-from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
@@ -40,11 +41,13 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
+from hydra_node.roles.contributor.admission import commit_authorization, find_admission, redemption_message
 from hydra_node.roles.contributor.submit import (
     Opening,
-    commit_authorization,
     new_opening,
     prepare_items,
 )
@@ -63,6 +66,8 @@ CLOSING_SECONDS = 30
 """Time before the end of a commit window from which a commitment might be mined too late."""
 MAX_CAMPAIGNS = 20
 MAX_LABELS = 1000
+FEE_DIVISOR = 4
+"""Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
 CONCURRENCY = 32
 COMMIT_GAS = 400_000
 """A fixed limit, because a contributor with code could make its signature check burn a whole block."""
@@ -98,10 +103,17 @@ class Relayed(Opening):
     size: int
     sealed: int
     created_at: int
+    invitation: str
+    promised_items: int
+    redemption: bytes
     max_fee: int = 0
     gas: int = 0
     signature: bytes = b""
     permit: bytes = b""
+
+    @property
+    def lot(self) -> Lot:
+        return Lot(self.commitment, self.item_count, self.invitation, self.promised_items, self.redemption)
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +163,7 @@ class Relayer:
         self._progress = defaultdict[str, _Progress](_Progress)
         self._terms = partial(campaign_terms, client.history)
         self.now = 0
+        self._finality_seconds = 0
         self.permit_domain: permits.Domain | None = None
 
     # State, as of the last poll
@@ -175,12 +188,20 @@ class Relayer:
         """Return the chain time at which a campaign's commit window closes."""
         return lifecycle.job_state(self._history, campaign).work_end - self._terms(campaign).reveal_seconds
 
+    def pay_seconds(self, campaign: int) -> int | None:
+        """Return the time until a campaign is expected to pay, if that can be told."""
+        pay_at = expected_pay_at(self._history, campaign, self.now, self._finality_seconds)
+        return None if pay_at is None else pay_at - self.now
+
     def status(self, submission: Relayed) -> dict[str, Any]:
         """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
         stage = self._stage(submission)
         progress = self._progress[submission.id]
-        seconds = lifecycle.job_state(self._history, submission.campaign).work_end - self.now
-        status = {"stage": stage, "error": progress.error, "seconds": seconds}
+        status: dict[str, Any] = {
+            "stage": stage,
+            "error": progress.error,
+            "pay_seconds": self.pay_seconds(submission.campaign),
+        }
         result = self._result(submission.campaign)
         if stage is RelayStage.SCORED and result:
             scores, _ = result
@@ -238,9 +259,20 @@ class Relayer:
     # Admission. These methods block.
 
     def draft(
-        self, campaign: int, found: Sequence[items.Item], licence: str, *, account: str, payout: str, subnet: str
+        self,
+        campaign: int,
+        found: Sequence[items.Item],
+        licence: str,
+        *,
+        account: str,
+        payout: str,
+        subnet: str,
+        redemption: bytes = b"",
     ) -> UnsignedUpload:
-        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal."""
+        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal.
+
+        With an invitation link, `redemption` is its key's signature for `account`.
+        """
         policy = self.open_campaigns().get(campaign)
         if policy is None:
             raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
@@ -253,6 +285,8 @@ class Relayer:
         keys = sealing.Keys.new() if policy.sealed else None
         payload = prepared.encrypt(keys) if keys else prepared.payload
         opening = new_opening(self.client, campaign, account, prepared.reveal_args(str(unixfs.cid_of(payload))))
+        admission = find_admission(self._history, campaign, account, self._link_key(campaign, account, redemption))
+        lot = admission.lot(opening.commitment, opening.item_count)
         submission = Relayed(
             **asdict(opening),
             id=secrets.token_hex(16),
@@ -263,8 +297,11 @@ class Relayer:
             size=len(payload),
             sealed=int(policy.sealed),
             created_at=self.now,
+            invitation=lot.invitation,
+            promised_items=lot.promised_items,
+            redemption=redemption,
         )
-        authorization = commit_authorization(self.client, campaign, account, opening.commitment)
+        authorization = commit_authorization(self.client, campaign, account, lot)
         return UnsignedUpload(self._admit(submission), payload, keys, authorization)
 
     def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
@@ -288,6 +325,14 @@ class Relayer:
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
 
+    def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
+        if not redemption:
+            return ""
+        key = recover_typed_data_signer(redemption_message(self.client, campaign, account), redemption)
+        if key is None:
+            raise RelayRefusedError("the invitation's signature is malformed", remedy="open the link again")
+        return key
+
     def _permit_message(self, owner: str) -> dict[str, Any]:
         assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
         return permits.permit_message(self.permit_domain, owner, self.client.address)
@@ -304,14 +349,7 @@ class Relayer:
             if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
                 raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
         queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
-        terms = self._terms(new.campaign)
-        number = client.submissions.submission_count(new.campaign) + 1
-        number += sum(each.campaign == new.campaign for each in queued)
-        if number > terms.max_submissions:
-            raise RelayRefusedError(f"campaign {new.campaign} is full")
-        fee = client.submissions.submission_fee(
-            new.campaign, min(number + actions.CONCURRENT_COMMITS, terms.max_submissions)
-        )
+        fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
         new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
         admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
         needs_gas = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
@@ -321,6 +359,26 @@ class Relayer:
         if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
         return new
+
+    def _max_fee(self, new: Relayed, ahead: Sequence[Relayed]) -> int:
+        """Return the wei to offer for a submission that follows the queued ones `ahead`, or raise RelayRefusedError."""
+        terms = self._terms(new.campaign)
+        taken = self.client.submissions.intake(new.campaign)
+        counts = [each.item_count for each in ahead]
+        has_room = taken.item_count + sum(counts) + new.item_count <= terms.max_total_items
+        if not has_room or taken.submissions + len(ahead) >= terms.max_submissions:
+            raise RelayRefusedError(f"campaign {new.campaign} is full")
+        invited = new.invitation != ZERO_ADDRESS
+        if invited and any(each.invitation == new.invitation for each in ahead):
+            raise RelayRefusedError("the invitation is being used by another account")
+        fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
+        paid = self._history.find(Committed, job_id=new.campaign, payer=self.client.address)
+        fees = sum(each.fee for each in paid) + sum(each.max_fee for each in ahead) + fee
+        if fees > lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR:
+            raise RelayRefusedError(
+                "this gateway pays no more fees for the campaign", remedy="use another gateway, or the command line"
+            )
+        return fee
 
     def _deposits(self, submissions: Sequence[Relayed]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
@@ -350,6 +408,7 @@ class Relayer:
             self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
             if self.permit_domain is None:
                 log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
+            self._finality_seconds = await asyncio.to_thread(finality_seconds, self.client)
             await asyncio.to_thread(self._poll)
             tasks.start(self._run(tasks))
             yield self
@@ -416,7 +475,7 @@ class Relayer:
             list(pool.map(self._commit, queued))
 
     def _commit(self, each: Relayed) -> None:
-        terms = (each.commitment, each.max_fee, self.commit_end(each.campaign), each.signature)
+        terms = (each.lot, each.max_fee, self.commit_end(each.campaign), each.signature)
         call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
         try:
             self.client.send(call, key=f"commit-{each.id}")

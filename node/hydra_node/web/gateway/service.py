@@ -62,7 +62,7 @@ class GatewayOptions:
     behind_proxy: bool = False
     certificate: Path | None = None
     key: Path | None = None
-    relay_budget: Amount = 100
+    relay_budget: Amount = 500
     gas_budget: float = 0.1
     disk_budget: int = 2048
     campaigns: Sequence[int] = ()

@@ -124,7 +124,7 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
         scene.draft(relayer, 2, data=1)
 
     stored = relayer.submissions[first.submission.id]
-    commit_for(scene.world.client("sponsor"), scene.campaign, stored.account, stored.commitment, stored.signature)
+    commit_for(scene.world.client("sponsor"), scene.campaign, stored.account, stored.lot, stored.signature)
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         with pytest.raises(RelayRefusedError, match="out of date"):
             accept(relayer, second, signer=1)
@@ -142,8 +142,8 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
     await asyncio.to_thread(relayer.accept, draft, signature, b"")
     with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
-        decoy = attacker.submissions.commit(scene.campaign, draft.submission.commitment, 10 * HYDRA).event(Committed)
-    own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.commitment, signature)
+        decoy = attacker.submissions.commit(scene.campaign, draft.submission.lot, 10 * HYDRA).event(Committed)
+    own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.lot, signature)
     attacker.submissions.revoke(decoy.submission_id)
     skip_time(attacker, WINDOW)
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:

@@ -35,7 +35,7 @@ def token_returning(data: bytes) -> HydraToken:
 
 
 @settings(deadline=None)  # the first example imports web3.py
-@given(st.builds(CampaignTerms, uint32, uint32, st.integers(0, 2**16 - 1), st.integers(0, 2**96 - 1)))
+@given(st.builds(CampaignTerms, uint32, uint32, st.integers(0, 2**16 - 1), st.integers(0, 2**96 - 1), uint32, uint32))
 def test_struct_round_trip(terms: CampaignTerms) -> None:
     assert round_trip("SubmissionRegistry", "openCampaign", [JOB, terms]) == [JOB, terms]
 

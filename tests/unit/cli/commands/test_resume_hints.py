@@ -101,7 +101,7 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
     ],
 )
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
-    terms = CampaignTerms(100, 1000, 64, 2 * 10**18)
+    terms = CampaignTerms(100, 1000, 64, 2 * 10**18, 2000, 1, invited_only=False)
     held = Projection(campaigns={3: CampaignSummary(terms, commit_end=100, reveal_end=200)})
     held.submissions[9] = SubmissionSummary(3, "0x", state)
     if penalties is not None:

@@ -32,7 +32,7 @@ NAMES = {SPONSOR: "sponsor", WORKER: "worker"}
 
 
 def sample_events() -> list[Event]:
-    terms = CampaignTerms(1, 1, 64, bond=7)
+    terms = CampaignTerms(1, 1, 64, bond=7, max_total_items=64, stranger_fee=1, invited_only=False)
     return [
         make_event(Transfer, from_=accounting.ZERO_ADDRESS, to=SPONSOR, value=1000),
         make_event(Transfer, from_=SPONSOR, to=ESCROW, value=500),

@@ -7,7 +7,7 @@ import pytest
 
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, default_max_items
+from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
@@ -20,10 +20,10 @@ from tests.support.chain.profiles import limits_of
 def test_default_capacity_is_accepted(modality: str, shape: tuple[int, ...], window: int | None) -> None:
     schema = ItemSchema(modality=modality, dtype="u1", shape=shape, scale=1, classes=10)
     ceilings = Ceilings.of(limits_of("testnet"))
-    capacity = Capacity(schema, 500, 64, default_max_items(Capacity(schema, 500, 64, 0), window, ceilings))
+    capacity = plan_capacity(Capacity(schema, 500, 64, 0), 500, window, ceilings)
     capacity.check_ceilings(ceilings)
     capacity.check(window or 86_400)
-    assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 40
+    assert capacity.memory_bytes <= DEFAULT_MEMORY_BYTES and capacity.max_items >= 500
 
 
 def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:

@@ -29,7 +29,7 @@ from tests.support.events import FakeHistory, make_event
 HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 REGISTRY = "0x" + "1" * 40
-TERMS = CampaignTerms(100, 100, 64, HYDRA)
+TERMS = CampaignTerms(100, 100, 64, HYDRA, 6400, 1, invited_only=False)
 TRAINING = TrainingTerms(1, 1, 8, 1)
 RESULT = Result(b"root", 30 * HYDRA, True, (), "")
 

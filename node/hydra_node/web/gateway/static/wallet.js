@@ -4,6 +4,9 @@ import { selectChain } from "./chain.js";
 import * as viem from "./vendor/viem.js";
 
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
+const COMMIT_FIELDS =
+  "uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation," +
+  "uint64 promisedItems,uint256 nonce,uint256 deadline";
 const store = viem.createStore();
 const changed = () => dispatchEvent(new Event("hydra-wallet"));
 const fields = (text) =>
@@ -118,13 +121,19 @@ export function contributor({
     types: { [primaryType]: fields(types) },
     message,
   });
+  const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
   return {
     address,
     payout,
-    async signCommit(jobId, { commitment, nonce, deadline }) {
-      const types = "uint256 jobId,address contributor,bytes32 commitment,uint256 nonce,uint256 deadline";
-      const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
-      const commit = typed(domain, "Commit", types, { jobId, contributor: address, commitment, nonce, deadline });
+    /** Let the key of an invitation link, if there is one, give the invitation to this account. */
+    async signRedemption(jobId, linkKey) {
+      if (!linkKey) return "0x";
+      const message = { jobId, contributor: address };
+      return linkKey.signTypedData(typed(domain, "Redeem", "uint256 jobId,address contributor", message));
+    },
+    async signCommit(jobId, { commitment, itemCount, invitation, promisedItems, nonce, deadline }) {
+      const lot = { commitment, itemCount, invitation, promisedItems };
+      const commit = typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline });
       if (!connected) return local.signTypedData(commit);
       await selectChain(connected.client, chainId, publicRpc);
       return viem.signTypedData(connected.client, { account: address, ...commit });

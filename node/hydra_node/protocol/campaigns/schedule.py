@@ -1,0 +1,41 @@
+"""When a campaign is expected to pay, if its validators are online and nobody appeals. Times are in chain seconds."""
+
+import math
+
+from hydra_node.chain.bindings.events import ResultProposed
+from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.events.store import EventStore
+from hydra_node.protocol.campaigns.capacity import TIME_MARGIN
+
+_FINALITY_WAITS = 3  # before ballots are committed, before they are revealed, and for the pay itself
+_MINUTE, _HOUR = 60, 3600
+
+
+def settling_seconds(window: int, appeal_seconds: int, finality_seconds: int) -> int:
+    """Return the time from the end of the reveal phase to the pay, for a full campaign.
+
+    A phase of the vote ends as soon as every member has acted, so the vote takes little more than one scoring.
+    """
+    scoring = max(0, window - finality_seconds) // TIME_MARGIN
+    return scoring + appeal_seconds + _FINALITY_WAITS * finality_seconds
+
+
+def expected_pay_at(history: EventStore, campaign: int, now: int, finality_seconds: int) -> int | None:
+    """Return when a campaign should pay, or None if it has ended or an appeal has outlasted the estimate."""
+    job = job_state(history, campaign)
+    if job.ended_at:
+        return None
+    proposed = history.find(ResultProposed, job_id=campaign)
+    if proposed:
+        final_at = proposed[-1].appeal_end + finality_seconds
+        return final_at if now <= final_at else None
+    work_end = job.work_end if job.started_at else now + job.duration
+    planned = work_end + settling_seconds(job.window, job.appeal_seconds, finality_seconds)
+    return max(planned, now + job.appeal_seconds + finality_seconds)
+
+
+def format_wait(seconds: int) -> str:
+    """Return a waiting time, rounded up: "40 min" or "13 h"."""
+    if seconds > 3 * _HOUR:
+        return f"{math.ceil(seconds / _HOUR)} h"
+    return f"{max(1, math.ceil(seconds / _MINUTE))} min"

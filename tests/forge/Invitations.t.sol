@@ -1,0 +1,145 @@
+// SPDX-License-Identifier: MIT
+pragma solidity 0.8.28;
+
+import "./World.sol";
+
+contract InvitationsTest is World {
+    uint256 private constant LINK = 77;
+    uint32 private constant CAP = 30;
+    uint256 private id;
+
+    function setUp() public override {
+        super.setUp();
+        (campaignTerms.maxTotalItems, campaignTerms.strangerFee) = (2000, 5 ether);
+        id = openCampaign();
+    }
+
+    function test_bounds_of_the_fee_and_the_room() public {
+        _invalid(999, 1 ether);
+        _invalid(2 ** 20 + 1, 1 ether);
+        _invalid(2000, 0.1 ether - 1);
+        _invalid(2000, 0.1 ether + REWARD / 4 + 1);
+    }
+
+    function test_only_the_sponsor_invites_and_only_while_it_is_open() public {
+        fails(SubmissionRegistry.NotSponsor.selector, STRANGER);
+        submissions.invite(id, alone(STRANGER), CAP, false);
+        outOfRange();
+        _invite(address(0), false);
+        _invite(WORKER, false);
+        fails(SubmissionRegistry.AlreadyInvited.selector);
+        _invite(WORKER, true);
+        fails(SubmissionRegistry.NotSponsor.selector, STRANGER);
+        submissions.revokeInvitation(id, WORKER);
+        skip(DURATION - WINDOW);
+        fails(SubmissionRegistry.CommitClosed.selector);
+        _invite(STRANGER, false);
+    }
+
+    function test_an_invitation_serves_one_account_up_to_its_cap() public {
+        _invite(WORKER, false);
+        fails(SubmissionRegistry.NotInvited.selector);
+        _commit(STRANGER, 1, WORKER, "");
+        uint256 first = _commit(WORKER, 20, WORKER, "");
+        by(WORKER);
+        submissions.revoke(first);
+        fails(SubmissionRegistry.TooManyItems.selector);
+        _commit(WORKER, 11, WORKER, "");
+        _commit(WORKER, 10, WORKER, "");
+    }
+
+    function test_a_link_can_be_neither_stolen_nor_replayed() public {
+        (address key, bytes memory forWorker, bytes memory forStranger) = (person(LINK), _redeem(WORKER), _redeem(STRANGER));
+        _invite(key, true);
+        fails(SubmissionRegistry.InvalidSignature.selector);
+        _commit(STRANGER, 1, key, forWorker);
+        _commit(WORKER, 1, key, forWorker);
+        fails(SubmissionRegistry.NotInvited.selector);
+        _commit(STRANGER, 1, key, forStranger);
+        _commit(WORKER, 1, key, "");
+        id = openCampaign();
+        _invite(key, true);
+        fails(SubmissionRegistry.InvalidSignature.selector);
+        _commit(WORKER, 1, key, forWorker);
+    }
+
+    function test_an_invitation_is_revocable_until_it_is_used() public {
+        (address key, bytes memory redemption) = (person(LINK), _redeem(WORKER));
+        _invite(key, true);
+        _revoke(key);
+        eq(submissions.intake(id).promisedItems, 0);
+        fails(SubmissionRegistry.NotInvited.selector);
+        _commit(WORKER, 1, key, redemption);
+        _invite(WORKER, false);
+        outOfRange();
+        _commit(WORKER, 0, WORKER, "");
+        _commit(WORKER, 1, WORKER, "");
+        fails(SubmissionRegistry.NotRevocable.selector);
+        _revoke(WORKER);
+    }
+
+    function test_a_sponsor_cannot_get_ahead_of_a_stranger() public {
+        _invite(SPONSOR, false);
+        fails(SubmissionRegistry.MorePromised.selector);
+        submit(id, STRANGER);
+        _commit(STRANGER, 1, address(0), "");
+        _invite(WORKER, false);
+        eq(submissions.intake(id).promisedItems, CAP);
+        _revoke(WORKER);
+        eq(submissions.intake(id).promisedItems, CAP);
+    }
+
+    function test_a_campaign_can_refuse_strangers() public {
+        campaignTerms.invitedOnly = true;
+        id = openCampaign();
+        fails(SubmissionRegistry.NotInvited.selector);
+        submit(id, WORKER);
+        _invite(WORKER, false);
+        _commit(WORKER, 1, WORKER, "");
+    }
+
+    function test_only_strangers_pay_the_higher_base() public {
+        _invite(WORKER, false);
+        _commit(WORKER, 1, WORKER, "");
+        _commit(STRANGER, 1, address(0), "");
+        eq(FUNDS - balance(WORKER), SUBMISSION_BOND + 0.1 ether + REWARD / 64 ** 4);
+        eq(FUNDS - balance(STRANGER), SUBMISSION_BOND + 5 ether + 15 * REWARD / 64 ** 4);
+    }
+
+    function test_using_up_the_items_costs_the_reward_even_with_an_invitation() public {
+        by(SPONSOR);
+        submissions.invite(id, alone(WORKER), 2000, false);
+        _commit(WORKER, 1000, WORKER, "");
+        require(FUNDS - balance(WORKER) - SUBMISSION_BOND < REWARD / 200);
+        _commit(WORKER, 1000, WORKER, "");
+        require(FUNDS - balance(WORKER) - 2 * SUBMISSION_BOND > REWARD);
+        fails(SubmissionRegistry.TooManyItems.selector);
+        _commit(STRANGER, 1, address(0), "");
+    }
+
+    function _invalid(uint32 room, uint96 fee) private {
+        (campaignTerms.maxTotalItems, campaignTerms.strangerFee) = (room, fee);
+        outOfRange();
+        open(Kind.Campaign, SPONSOR);
+    }
+
+    function _invite(address key, bool isLink) private {
+        by(SPONSOR);
+        submissions.invite(id, alone(key), CAP, isLink);
+    }
+
+    function _revoke(address key) private {
+        by(SPONSOR);
+        submissions.revokeInvitation(id, key);
+    }
+
+    function _commit(address who, uint32 items, address key, bytes memory redemption) private returns (uint256) {
+        by(who);
+        return submissions.commit(id, Lot(SALT, items, key, type(uint64).max, redemption), FUNDS);
+    }
+
+    function _redeem(address who) private view returns (bytes memory) {
+        bytes32 hash = keccak256(abi.encode(keccak256("Redeem(uint256 jobId,address contributor)"), id, who));
+        return signature(LINK, "Hydra submissions", address(submissions), hash);
+    }
+}

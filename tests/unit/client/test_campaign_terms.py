@@ -1,0 +1,61 @@
+"""The default terms of a small campaign under the testnet profile."""
+
+from unittest.mock import MagicMock
+
+import pytest
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.client.campaign_creation import quote_campaign, seconds_until_pay
+from hydra_node.client.requests import CampaignRequest
+from hydra_node.protocol.campaigns.capacity import Capacity
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, ItemSchema
+from tests.support.chain.profiles import limits_of
+
+HYDRA = HYDRA_TOKEN.unit
+BASE_SEPOLIA, BLOCK_SECONDS = 84532, 2
+KINDS = {  # an item's shape, and the sizes of the default models
+    "text": ((2000,), {"encoder": 91_400_000, "language": 354_200_000}),
+    "image": ((128, 128, 3), {"encoder": 88_300_000}),
+    "tabular": ((600,), {}),
+}
+
+
+@pytest.fixture
+def chain() -> MagicMock:
+    def get_block(which: int | str) -> dict[str, int]:
+        number = 1000 if which == "latest" else int(which)
+        return {"number": number, "timestamp": BLOCK_SECONDS * number}
+
+    limits = limits_of("testnet")
+    client = MagicMock(currency=HYDRA_TOKEN, ceilings=Ceilings.of(limits))
+    client.deployment.chain_id = BASE_SEPOLIA
+    client.rpc.w3.eth.get_block = get_block
+    answers = {
+        "escrow.limits": limits,
+        "escrow.opening_fee": HYDRA,
+        "token.balance_of": 10_000 * HYDRA,
+        "training.min_trainer_stake": HYDRA,
+        "submissions.max_bond": HYDRA,
+        "submissions.min_submission_fee": 1,
+        "stakes.total_weight_at": 10_000 * HYDRA,
+        "committees.collateral_percent": 100,
+        "committees.tickets": 18,
+        "committees.quorum": 12,
+    }
+    client.configure_mock(**{f"{view}.return_value": value for view, value in answers.items()})
+    return client
+
+
+@pytest.mark.parametrize(("reference", "wanted"), [(30, 100), (400, 400)])
+@pytest.mark.parametrize("modality", KINDS)
+def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, reference: int, wanted: int) -> None:
+    shape, models = KINDS[modality]
+    schema = ItemSchema(modality=modality, dtype="u1", shape=shape, scale=1, classes=10)
+    request = CampaignRequest(reference="", reward=1000)
+    offer, terms, price = quote_campaign(chain, request, Capacity(schema, reference, 64, 0, models))
+    assert seconds_until_pay(chain, offer, terms) < 3600
+    assert (price, terms.stranger_fee) == (950 * HYDRA // wanted, FEE_ITEMS * price)
+    assert terms.max_items >= wanted and terms.max_total_items >= 2 * wanted
+    full = Capacity(schema, reference, terms.max_submissions, terms.max_items, models, terms.max_total_items)
+    assert offer.window > 2 * full.compute_seconds
