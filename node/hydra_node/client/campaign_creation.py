@@ -47,7 +47,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     invited = list(dict.fromkeys(map(parse_address, _as_tuple(request.invite))))
-    with open_table(request.reference, request.columns, session.note) as table:
+    with open_table(request.reference, request.columns, session.note, publishes=True) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
             instructions=request.instructions,

@@ -160,7 +160,7 @@ def submit(
             await asyncio.to_thread(background.hand_over, node, report, campaign, number)
             return number
 
-    with open_table(file, columns, session.note) as table:
+    with open_table(file, columns, session.note, publishes=True) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if not is_committed:

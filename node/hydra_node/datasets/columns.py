@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Sequence
+from enum import StrEnum
 from typing import Any, Literal, NotRequired, TypedDict
 
 import msgspec
@@ -23,6 +24,14 @@ text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; numb
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
 words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word.
 """
+
+
+class DateOrder(StrEnum):
+    """How a column's source means a date such as 03/04/2024. Where the order was always `EVIDENT`, that is refused."""
+
+    EVIDENT = "evident"
+    DAY_FIRST = "day first"
+    MONTH_FIRST = "month first"
 
 
 class ToolCall(TypedDict):
@@ -59,6 +68,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: See `mean`.
         missing: Whether the column has missing values.
+        date: Set if the column's numbers are dates, in seconds since 1970. See `dates`.
     """
 
     name: str
@@ -70,9 +80,12 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
     mean: float = 0.0
     scale: float = 1.0
     missing: bool = False
+    date: DateOrder | None = None
 
     def describe(self) -> str:
         """Return a summary of the type, such as "category (2: cat, dog)"."""
+        if self.date:
+            return "date" if self.date is DateOrder.EVIDENT else f"date ({self.date})"
         if self.kind in ("category", "categories", "tags"):
             return f"{self.kind} ({len(self.names):,}: {abbreviate(self.names)})"
         return f"array {list(self.shape)} of {self.dtype}" if self.kind == "array" else self.kind
@@ -104,6 +117,7 @@ def check_columns(columns: Sequence[Column]) -> None:
             "image shape": column.kind != "image" or (len(shape) != 1 and shape[2:] in ((), (3,))),
             "dtype": column.kind != "array" or column.dtype in ("uint8", "int32", "float32"),
             "mean or scale": math.isfinite(column.mean) and 0 < column.scale < math.inf,
+            "date": not column.date or column.kind == "number",
             "names": len(set(column.names)) == len(column.names),
         }
         for field, valid in requirements.items():

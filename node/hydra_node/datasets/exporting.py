@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets import features
+from hydra_node.datasets import dates, features
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
@@ -57,6 +57,8 @@ def export_parquet(data: Dataset, path: Path) -> None:
             cells = {name: [_export_value(row[name]) for row in rows] for name in schema.names}
             for name, names in spelled_out.items():
                 cells[name] = names.take(pa.array(cells[name], pa.int64()))
+            for name in (column.name for column in columns if column.date):
+                cells[name] = [None if each is None else dates.to_datetime(each) for each in cells[name]]
             writer.write_table(pa.table(cells, schema=schema))
 
 
@@ -74,6 +76,8 @@ def _class_feature(column: Column) -> dict[str, Any]:
 
 
 def _export_type(data: Dataset, column: Column) -> Any:
+    if column.date:
+        return pa.timestamp("s")
     if column.kind == "messages":
         used = {name for row in data for message in row[column.name] or () for name in message}
         names = ["role", "content", *sorted(used - {"role", "content"})]

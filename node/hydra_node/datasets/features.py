@@ -3,7 +3,7 @@
 Categories are one-hot encoded (all zeros if missing). A number column with missing values becomes the value, or the
 column's mean, followed by a missing-value indicator. Texts are zero-padded UTF-8 bytes, and images are resized. In a
 conversation, a control character starts each message and stands for its role. Several columns are flattened and
-concatenated.
+concatenated. For a network, a date becomes several features: see `dates`.
 """
 
 import math
@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import images, records
+from hydra_node.datasets import dates, images, records
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, TooLongError
 
@@ -66,7 +66,9 @@ def to_features(
     """
     shape = feature_shape(columns, normalize=normalize)
     parts = [
-        _encode(column, [row[column.name] for row in rows], normalize).reshape(len(rows), math.prod(_shape(column)))
+        _encode(column, [row[column.name] for row in rows], normalize).reshape(
+            len(rows), math.prod(_shape(column, normalize))
+        )
         for column in encoded_columns(columns, normalize=normalize)
     ]
     label = with_role(columns, "label")
@@ -110,8 +112,10 @@ def is_canonical(columns: Sequence[Column], features: NDArray[Any]) -> NDArray[n
     return valid
 
 
-def _shape(column: Column, channels_first: bool = False) -> tuple[int, ...]:
-    if column.kind == "image" and channels_first:
+def _shape(column: Column, normalize: bool = False) -> tuple[int, ...]:
+    if column.date and normalize:
+        return (dates.FEATURES,)
+    if column.kind == "image" and normalize:
         return column.shape[2:] + column.shape[:2]
     if column.kind == "number":
         return (2,) if column.missing else (1,)
@@ -127,9 +131,8 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
     if column.kind in ("text", "messages"):
         texts = (value or "" if column.kind == "text" else _join_messages(column, value or []) for value in values)
         return _pad(column, [text.encode() for text in texts])
-    if column.kind == "number" and column.missing:
-        numbers = np.array(values, np.float64)
-        return np.stack([(np.nan_to_num(numbers, nan=column.mean) - mean) / scale, np.isnan(numbers)], axis=1)
+    if column.kind == "number" and (column.missing or (column.date and normalize)):
+        return _encode_with_gaps(column, np.array(values, np.float64), normalize)
     if any(value is None for value in values):
         raise InvalidDataError(f"column {column.name!r}: the value is missing")
     if column.kind == "image":
@@ -139,6 +142,15 @@ def _encode(column: Column, values: list[Any], normalize: bool) -> NDArray[Any]:
         return np.array(pixels)
     array: NDArray[np.floating] = np.array(values, "f8" if column.kind == "number" else "f4")
     return (array - mean) / scale
+
+
+def _encode_with_gaps(column: Column, numbers: NDArray[np.float64], normalize: bool) -> NDArray[np.float64]:
+    if column.date and normalize:
+        return dates.to_features(column, numbers)
+    filled = np.nan_to_num(numbers, nan=column.mean)
+    if normalize:
+        filled = (filled - column.mean) / column.scale
+    return np.stack([filled, np.isnan(numbers)], axis=1)
 
 
 def _join_messages(column: Column, messages: list[dict[str, str]]) -> str:

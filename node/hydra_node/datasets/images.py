@@ -1,7 +1,8 @@
 """Decoding and resizing of untrusted images."""
 
 import io
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 
 import numpy as np
 import pi_heif
@@ -25,10 +26,8 @@ def decode(data: bytes) -> Image.Image:
     Raises:
         InvalidDataError: The file is corrupt, has an unsupported format, or has more than `MAX_PIXELS` pixels.
     """
-    try:
-        image: Image.Image = Image.open(io.BytesIO(data), formats=_FORMATS)
-        if image.width * image.height > MAX_PIXELS:
-            raise ValueError(f"{image.width} x {image.height} exceeds {MAX_PIXELS:,} pixels")
+    with opening(data) as opened:
+        image = opened
         # The further frames of a camera's MPO file are previews and depth maps.
         pages = 1 if image.format == "MPO" else getattr(image, "n_frames", 1)
         ImageOps.exif_transpose(image, in_place=True)
@@ -38,6 +37,16 @@ def decode(data: bytes) -> Image.Image:
             image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
         image.info["pages"] = pages
         return image.convert("RGB")
+
+
+@contextmanager
+def opening(data: bytes) -> Iterator[Image.Image]:
+    """Yield an image whose pixels are not decoded yet. Any failure to read it becomes an InvalidDataError."""
+    try:
+        image = Image.open(io.BytesIO(data), formats=_FORMATS)
+        if image.width * image.height > MAX_PIXELS:
+            raise ValueError(f"{image.width} x {image.height} exceeds {MAX_PIXELS:,} pixels")
+        yield image
     except UnidentifiedImageError as error:
         raise InvalidDataError("not an image", expected=", ".join(_FORMATS)) from error
     except MemoryError:

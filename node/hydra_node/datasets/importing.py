@@ -56,7 +56,7 @@ def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name:
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with _local_copy(ipfs, source, report) as path, open_table(path, options, report) as table:
+    with _local_copy(ipfs, source, report) as path, open_table(path, options, report, publishes=True) as table:
         columns = table.infer_columns(keep_unused=options.keep_unused)
         rows = (row for _, row in table.rows(columns))
         return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)

@@ -37,6 +37,7 @@ class Finding(NamedTuple):
 _CONTEXT = 40  # characters before a number that may say what it is
 _SHOWN_DIGITS = 2
 _WORTH_A_LOOK = re.compile(r"[@\uff20]|\d(?:\W{0,3}\d){6}")
+_DECIMAL_OR_MOMENT = re.compile(r"-?\d{1,12}\.\d+|\d{4}-\d\d-\d\d([T ]\d\d:[\d:.+Z-]+)?")  # most cells of a table
 _DASH = re.compile(r"[\u2010-\u2015\u2212]")
 _FOREIGN_DIGIT = re.compile(r"[^\D0-9]")
 _WORD_JOINT = re.compile(r"_|(?<=[a-z])(?=[A-Z])")
@@ -57,7 +58,8 @@ _ISSUED_CARD = re.compile(
 )
 _ROUND_AMOUNTS = re.compile(r"(\d{3}0\D){3}\d{3}0")
 
-_DIGIT_GROUPS = re.compile(r"\(?\+?\(?\d++(?:(?:\)[ -]?| ?\(|[ ./-])\d++)*+")
+_DIGIT_GROUPS = re.compile(r"\(?\+?\(?\d++(?:(?:\)[ -]?| ?\(|[ ./-])\d++)*")
+_LIST_OF_NUMBERS = re.compile(r"(\d\d? ){5}\d")
 _PHONE_DIGITS = range(7, 16)
 _NATIONAL_DIGITS = range(10, 13)
 _INTERNATIONAL = re.compile(r"\(?(\+|00(?=[1-9]\d{0,2}[ )]))")
@@ -83,7 +85,7 @@ _OTHER_NUMBER = re.compile(
     r"|\d{1,3}(\.\d{1,3}){3}"  # an IP address
     r"|\+?[1-9](\d*0000|\d{0,2}([ .]\d{3})*[ .]000|\d*00[ -]\d*00)"  # a round amount, or a range of them
 )
-_CONTINUES_BEFORE = re.compile(r"([$€£¥₹] ?|\d ?[*+=/-] ?|\d[,:]|[A-Za-z][/_-]?)$")
+_CONTINUES_BEFORE = re.compile(r"([$€£¥₹] ?|\d ?[*+=/-] ?|\d[,:]|[A-Za-z][/_]?|[A-Z]-)$")
 _CONTINUES_AFTER = re.compile(r" ?[=%€]| ?\* ?\d|[A-Za-wyz_]|-[A-Za-z]|,\d\d?\b")  # x begins an extension
 _NUMBER_WORD = r"numbers?|n[uú]m[eé]ro|nummer|numer|nomor|номер|num|n[or]"
 _SAYS_PHONE = re.compile(
@@ -108,7 +110,7 @@ def find(text: str) -> frozenset[PersonalData]:
 
 def search(text: str, heading: str = "") -> Iterator[Finding]:
     """Yield each occurrence in a text. `heading` is the name of its column, which may say what a bare number is."""
-    if not _WORTH_A_LOOK.search(text):
+    if not _WORTH_A_LOOK.search(text) or _DECIMAL_OR_MOMENT.fullmatch(text):
         return
     text = _normalize(text)
     for match in _EMAIL.finditer(text):
@@ -153,11 +155,11 @@ def _is_card(number: str) -> bool:
 def _phone_in(match: re.Match[str], heading: str) -> str:
     """Return a phone number among adjacent groups of digits, or ""."""
     groups = match[0]
-    if len(groups) < _PHONE_DIGITS.start:
+    if len(groups) < _PHONE_DIGITS.start or _LIST_OF_NUMBERS.match(groups):
         return ""
     # Other numbers may stand next to it, as in "202-555-0100 24 hours a day".
-    words = groups.split(" ")
-    readings = [" ".join(words[:-1]), *words[:-1]]
+    words = re.split("[ /]", groups)
+    readings = [groups.rpartition(" ")[0], *words[:-1]]
     if not _CONTINUES_AFTER.match(match.string, match.end()):
         readings = [groups, *readings, words[-1]]
     candidates = [each for each in dict.fromkeys(readings) if _may_be_phone(each)]

@@ -4,6 +4,7 @@ A campaign cannot list its categories in advance: the people whom its reference 
 a fixed-width record that spells them out. Its cells follow each other in the order of the columns:
 
     number      a little-endian float32; a gap is NaN
+    date        its seconds since 1970 as a little-endian int64; a gap is the lowest value
     category    the name in UTF-8, padded with zeros to `column.shape[0]` bytes; a gap is the empty name
     array       its values as little-endian float32
 
@@ -12,6 +13,7 @@ A row has exactly one record. Otherwise copies could differ in ways that vanish 
 
 import math
 import re
+import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from unicodedata import ucd_3_2_0
@@ -20,12 +22,14 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from hydra_node.datasets import unicode
+from hydra_node.datasets import dates, unicode
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError, TooLongError
 
 _FLOAT = np.dtype("<f4")
 _GAP = b"\x00\x00\xc0\x7f"  # one of the many NaNs
+_DATE = struct.Struct("<q")
+_NO_DATE = _DATE.pack(-(2**63))
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f\u200b\u2028-\u202e\u2060-\u2069\ufeff]")
 
 
@@ -54,6 +58,8 @@ def encode(columns: Sequence[Column], cells: Row) -> bytes:
         value = cells[column.name]
         if column.kind == "category":
             parts.append(encode_name(column, value or ""))
+        elif column.date:
+            parts.append(_encode_date(column, value))
         elif value is None:
             parts.append(_GAP)
         else:
@@ -86,23 +92,32 @@ def decode(columns: Sequence[Column], record: bytes) -> Row:
             cells[column.name] = _decode_name(record[place]) or None
         elif column.kind == "array":
             cells[column.name] = _decode_array(column, record[place])
-        elif record[place] == _GAP:
+        elif record[place] in (_GAP, _NO_DATE):
             cells[column.name] = None
+        elif column.date:
+            cells[column.name] = float(*_DATE.unpack(record[place]))
         else:
             cells[column.name] = np.frombuffer(record[place], _FLOAT).item()
     return cells
 
 
 def decode_all(columns: Sequence[Column], found: Sequence[bytes]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
-    """Return the numbers (n, p) and the category names (n, q) of `n` records. A gap is NaN or ""."""
-    is_numeric = np.ones(size(columns), dtype=np.bool_)
-    places = [place for column, place in _places(columns) if column.kind == "category"]
-    names = np.empty((len(found), len(places)), dtype=object)
-    for index, place in enumerate(places):
-        is_numeric[place] = False
-        names[:, index] = [_decode_name(record[place]) for record in found]
-    raw = np.frombuffer(b"".join(found), np.uint8).reshape(len(found), len(is_numeric))
-    return np.ascontiguousarray(raw[:, is_numeric]).view(_FLOAT), names
+    """Return the numbers (n, p) and the category names (n, q) of `n` records. A gap is NaN or "".
+
+    A date counts by its place in the week, in days. New data is later than any reference, and no less typical for it.
+    """
+    raw = np.frombuffer(b"".join(found), np.uint8).reshape(len(found), size(columns))
+    numbers = [np.empty((len(found), 0), _FLOAT)]
+    names = []
+    for column, place in _places(columns):
+        if column.kind == "category":
+            names.append([_decode_name(record[place]) for record in found])
+        elif column.date:
+            seconds = raw[:, place].copy().view(_DATE.format)
+            numbers.append(np.where(seconds < dates.EARLIEST, np.nan, seconds % dates.WEEK / dates.DAY))
+        else:
+            numbers.append(raw[:, place].copy().view(_FLOAT))
+    return np.hstack(numbers, dtype=np.float32), np.array(names, object).reshape(len(names), len(found)).T
 
 
 def is_canonical(columns: Sequence[Column], record: bytes) -> bool:
@@ -135,6 +150,14 @@ def complete_columns(columns: Sequence[Column], found: Iterable[bytes]) -> tuple
     return tuple(completed)
 
 
+def _encode_date(column: Column, seconds: float | None) -> bytes:
+    if seconds is None:
+        return _NO_DATE
+    if not dates.EARLIEST <= seconds <= dates.LATEST:
+        raise InvalidDataError(f"column {column.name!r}: the date is outside the calendar")
+    return _DATE.pack(int(seconds))
+
+
 def _decode_array(column: Column, cell: bytes) -> NDArray[np.generic]:
     values = np.frombuffer(cell, _FLOAT).astype(np.float64)
     if column.dtype != "float32":
@@ -157,6 +180,8 @@ def _places(columns: Sequence[Column]) -> Iterator[tuple[Column, slice]]:
 
 
 def _width(column: Column) -> int:
+    if column.date:
+        return _DATE.size
     if column.kind == "number":
         return _FLOAT.itemsize
     if column.kind == "array":

@@ -119,10 +119,16 @@ def submit(page: Page) -> None:
 
 def submit_texts(page: Page, lines: list[str]) -> None:
     choose(page, TITLE)
-    page.get_by_label("Texts, one per line").fill("\n".join([*lines, "long " * 100]))
+    page.get_by_label("Texts, one per line").fill("\n".join([*lines, "long " * 300, "Write to ada@example.com"]))
     page.get_by_role("button", name="Add texts").tap()
     expect(page.locator("#add-status")).to_contain_text("is too long")
     check_layout(page, "texts")
+    page.get_by_label(CONSENT).check()
+    page.get_by_role("button", name="Submit").tap()
+    expect(page.get_by_role("dialog")).to_contain_text(f"Text {len(lines) + 1}: e-mail address", timeout=TIMEOUT_MS)
+    check_layout(page, "personal-data")
+    page.get_by_role("button", name="Leave these texts out").tap()
+    expect(page.locator("#items li")).to_have_count(len(lines))
     submit(page)
 
 

@@ -144,7 +144,10 @@ INVALID: dict[str, tuple] = {
     "no_content.jsonl": ('{"messages": [{"role": "user"}]}', "line 1, column 'messages': message 1"),
     "truncated.csv.gz": (gzip.compress(CSV)[:-6], "cannot be read"),
     "corrupt.parquet": ("PAR1", "cannot be read"),
-    "sheet.xlsx": ("x", "supported format"),
+    "sheet.xlsx": ("x", "cannot be read"),
+    "sheet.xls": ("x", "save it as .xlsx"),
+    "letter.doc": ("x", "supported format"),
+    "czech.csv": ("text\nchuť\n".encode("cp1250"), "--encoding"),
     "pickle.npz": (npz(X=np.array([[print]]), y=[0]), "objects"),
     "lengths.npz": (npz(X=np.eye(2), y=[0]), "shapes"),
     "nan.npz": (npz(X=[[0], [np.nan]], y=[0, 1]), "row 2, column 'X'.*not finite"),
@@ -249,7 +252,7 @@ def test_files_that_are_left_out_are_reported(tmp_path):
 
 def test_unused_columns_are_left_out_or_reported_as_published(tmp_path):
     path = write_files(tmp_path, {"a.csv": "email,text,label\nme@example.com,hi,a"})
-    assert "'email': not used for training, but published" in create(path)[1]
+    assert "'email': not used for training, but published" in create(path, personal_data="keep")[1]
     data, report = create(path, keep_unused=False)
     assert list(data) == [{"text": "hi", "label": 0}] and "'email': not used for training, left out" in report
 
@@ -287,10 +290,11 @@ def test_unlabeled_rows_are_left_out_on_request(tmp_path):
     assert named_values(data) == A and "left out 2 row(s) without a label" in report
 
 
-def test_photos_with_a_location_cause_a_warning(tmp_path):
-    (exif := Image.Exif())[0x8825] = {1: "N"}
-    photo = encoded(lambda file: Image.new("RGB", (8, 8)).save(file, "JPEG", exif=exif))
-    assert "\nWARNING: 1 photo(s) contain GPS" in create(write_files(tmp_path, {"a/1.jpg": photo, "b/1.png": RED}))[1]
+def test_a_guessed_encoding_is_shown_and_a_given_one_spares_utf8(tmp_path):
+    text = "text\njakość\n"
+    write_files(tmp_path, {"a.csv": text.encode("cp1250"), "b.csv": text})
+    assert "jakoœæ; if they look wrong, pass --encoding" in create(tmp_path)[1]
+    assert named_values(create(tmp_path, encoding="cp1250")[0]) == {"text": ["jakość"] * 2}
 
 
 def test_further_pages_of_an_image_are_reported(tmp_path):

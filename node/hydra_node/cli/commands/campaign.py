@@ -14,7 +14,7 @@ from hydra_node.cli.console.client_options import (
     SwarmOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import FORMATS, ClassesOption, ScaleOption, SchemaOptions
+from hydra_node.cli.console.data_options import FORMATS, ClassesOption, PersonalDataOption, ScaleOption, SchemaOptions
 from hydra_node.cli.console.options import (
     NumberArgument,
     RequestIdOption,
@@ -46,6 +46,7 @@ def create(
     *,
     instructions: Annotated[str, typer.Option(help="What contributors should know before they collect.")] = "",
     columns: SchemaOptions,
+    personal_data: PersonalDataOption = "stop",
     classes: ClassesOption = None,
     text_bytes: Annotated[
         int | None, typer.Option(min=1, help="Text size limit. Default: twice the longest, in any script.")
@@ -80,7 +81,7 @@ def create(
         reward=reward,
         title=title,
         instructions=instructions,
-        columns=columns.read_options(scale=scale, classes=classes),
+        columns=columns.read_options(scale=scale, classes=classes, personal_data=personal_data),
         text_bytes=text_bytes,
         new_classes=tuple(scoring.new_class or ()),
         image_size=image_size,

@@ -15,7 +15,7 @@ from hydra_node.cli.console.client_options import (
     StoreOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption
+from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption, PersonalDataOption
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.node import Node
@@ -30,6 +30,7 @@ def submit(
     file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
     columns: ColumnOptions,
+    personal_data: PersonalDataOption = "stop",
     licence: LicenseOption = "CC0-1.0",
     invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
@@ -45,7 +46,8 @@ def submit(
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
-    submission = chosen.submit(file, columns=columns.read_options(), license_name=licence, invitation=link, wait=wait)
+    reading = columns.read_options(personal_data=personal_data)
+    submission = chosen.submit(file, columns=reading, license_name=licence, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

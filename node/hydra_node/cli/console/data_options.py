@@ -6,13 +6,16 @@ from typing import Annotated, Any
 import typer
 
 from hydra_node.datasets.columns import LabelKind
-from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 
-FORMATS = "CSV, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
+FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
 
 LicenseOption = Annotated[str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")]
 ScaleOption = Annotated[
     float | None, typer.Option(help="Divide arrays and numbers by this. Default: keep arrays, standardize numbers.")
+]
+PersonalDataOption = Annotated[
+    PersonalDataChoice, typer.Option(help="What to do about rows with card numbers, e-mail addresses or phone numbers.")
 ]
 ClassesOption = Annotated[
     int | None, typer.Option(min=1, max=50_000, help="Number of classes, if labels are indices. Default: inferred.")
@@ -31,6 +34,8 @@ class ColumnOptions:
     text: Annotated[str, _column("input texts, or A,B for a pair")] = ""
     image: Annotated[str, _column("images or image paths")] = ""
     split: Annotated[str, typer.Option(help="Split to read, or all. Default: train, if there are splits.")] = ""
+    sheet: Annotated[str, typer.Option(help="Sheet of an Excel file. Default: the first with a table.")] = ""
+    encoding: Annotated[str, typer.Option(help="Encoding of text files. Default: detected.")] = ""
 
     def read_options(self, **more: Any) -> ReadOptions:
         """Return these options for a reader, with `more` of its fields."""
@@ -56,6 +61,6 @@ class SchemaOptions(ColumnOptions):
 class ImportOptions(SchemaOptions):
     """The options that turn local files into a dataset."""
 
-    encoding: Annotated[str, typer.Option(help="Encoding of text files. Default: detected.")] = ""
     scale: ScaleOption = None
+    personal_data: PersonalDataOption = "stop"
     skip_unlabeled: Annotated[bool, typer.Option("--skip-unlabeled", help="Leave out rows without a label.")] = False

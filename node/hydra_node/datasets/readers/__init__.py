@@ -2,16 +2,19 @@
 
 Start with `table.open_table`. `sources` finds the files, `formats` parses them into untyped records, and `profile`
 summarizes each column. From that, `column_roles` and `labels` infer what the columns mean, and `values` converts the
-cells. The readers import only `columns`, `images` and `errors` from the rest of `datasets`.
+cells. Before a source is published, `screening` looks for personal data and `geotags` cleans its photos.
 """
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Literal
 
 from hydra_node.datasets.columns import LabelKind
 
 Report = Callable[[str], None]
 """A callback that receives one line about what was read, converted or left out."""
+
+PersonalDataChoice = Literal["stop", "skip", "keep"]
 
 
 @dataclass(frozen=True)
@@ -28,11 +31,14 @@ class ReadOptions:
         messages: Column of conversations.
         drop: Columns to omit.
         split: Split to read, or "all". The default is "train" if the source has splits.
+        sheet: Sheet of an Excel file. The default is the first that has a table.
         encoding: Encoding of text files.
         scale: Divisor of numbers and arrays. By default, numbers are standardized and arrays are unchanged.
         classes: Number of classes, if labels are indices and some do not occur.
         skip_unlabeled: Whether to leave out rows without a label instead of refusing them.
         keep_unused: Whether to store the columns that training does not use.
+        personal_data: What to do before publishing rows with card numbers, e-mail addresses or phone numbers: "stop"
+            with an error that names them, "skip" those rows, or "keep" them.
     """
 
     label: str = ""
@@ -44,8 +50,10 @@ class ReadOptions:
     messages: str = ""
     drop: tuple[str, ...] = ()
     split: str = ""
+    sheet: str = ""
     encoding: str = ""
     scale: float | None = None
     classes: int | None = None
     skip_unlabeled: bool = False
     keep_unused: bool = True
+    personal_data: PersonalDataChoice = "stop"

@@ -184,11 +184,13 @@ def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
 
 
 def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
-    """Return the inputs: an image, or else one or two texts, or else all numbers, categories and arrays."""
+    """Return the inputs: an image, or else one or two texts, or else all numbers, dates, categories and arrays."""
     pictures = _of_kind(profiles, "image")
     if pictures:
         return {_single(pictures, "--image"): ("image", "input")}
     strings = [name for name in _of_kind(profiles, "text", "category") if profiles[name].counts["word"]]
+    dated = [name for name in strings if profiles[name].has_dates]
+    strings = [name for name in strings if name not in dated]
     candidates = (_named(strings, names) for names in _PAIRS)
     pair = next((found for found in candidates if len(found) == 2), [])
     word_lists = [name for name in _named(profiles, (*_WORDS, *_TEXTS)) if profiles[name].has_lists]
@@ -205,7 +207,8 @@ def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
         raise _unclear("the input", texts, "--text")
     if texts:
         return dict.fromkeys(texts, ("text", "input"))
-    return {name: (profiles[name].kind, "input") for name in _of_kind(profiles, "number", "category", "array")}
+    kinds: dict[str, Kind] = {name: "number" if name in dated else each.kind for name, each in profiles.items()}
+    return {name: (kind, "input") for name, kind in kinds.items() if kind in ("number", "category", "array")}
 
 
 def _is_identifier(name: str, profile: ColumnProfile) -> bool:

@@ -7,10 +7,10 @@ import re
 import zipfile
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from itertools import islice
+from itertools import islice, zip_longest
 from pathlib import Path
 from typing import Any
 
@@ -18,10 +18,11 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets.columns import MAX_ROW_BYTES
+from hydra_node.datasets.columns import MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import Report, archives
+from hydra_node.datasets.readers import Report, archives, excel
 from hydra_node.datasets.readers.archives import CODECS, reading
+from hydra_node.datasets.readers.values import to_text
 from hydra_node.system import file_names
 
 MAX_CLASSES = 50_000
@@ -31,6 +32,9 @@ _BUFFER_BYTES = 1024 * 1024
 _MAX_BATCH_BYTES = 1 << 30
 _MAX_PARQUET_RATIO = 2000  # dictionaries store a repeated value, such as a system prompt, only once
 _BOMS = {"utf-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE), "utf-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)}
+_NAME_ENCODING = "pass --encoding, such as cp1250 (Central European), cp1251 (Cyrillic), cp932, cp949 or gbk"
+_ACCENTED_WORD = re.compile(rb"[A-Za-z]{0,12}+[\x80-\xff][A-Za-z\x80-\xff]{0,12}")
+_SHOWN_WORDS = 6
 _STRAY_QUOTE = re.compile(r'(?:^|\t)(?!"(?:[^"\t]|"")*+"(?:[\t\r\n]|$))"')
 
 Records = Iterator[tuple[str, dict[str, Any]]]
@@ -44,6 +48,7 @@ class SourceContext:
 
     report: Report
     encoding: str
+    sheet: str
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     decimal_comma: bool = False
 
@@ -66,17 +71,18 @@ class File:
 
     @cached_property
     def encoding(self) -> str:
-        """The given encoding, or the one that the entire file is consistent with."""
+        """The Unicode encoding that the file evidently has, or else the given one, or else Windows-1252."""
+        given = self.context.encoding
         with self.path.open("rb") as file:
             marked = next((name for name, marks in _BOMS.items() if file.peek(4).startswith(marks)), "")
-            if marked and self.context.encoding:
+            if marked and given:
                 self.context.report(f"{self.name} is marked as {marked}, which takes precedence over --encoding")
-            if marked or self.context.encoding:
-                return marked or self.context.encoding
-            if any(set(file.peek(16)[first:16:2]) == {0} for first in (0, 1)):
+            if marked:
+                return marked
+            if not given and any(set(file.peek(16)[first:16:2]) == {0} for first in (0, 1)):
                 raise InvalidDataError(
                     f"{self.name} appears to be UTF-16 without a byte order mark",
-                    remedy="use dataset create --encoding utf-16-le (or utf-16-be), or convert it",
+                    remedy="pass --encoding utf-16-le (or utf-16-be), or convert it",
                 )
             decoder = codecs.getincrementaldecoder("utf-8")()
             line = 1
@@ -87,15 +93,26 @@ class File:
                     line += chunk.count(b"\n")
             except UnicodeDecodeError as error:
                 line += chunk.count(b"\n", 0, error.start)
-                # Valid multibyte characters suggest damaged UTF-8, and runs of high bytes a non-Latin script.
-                if not (only_ascii and chunk.decode(errors="ignore").isascii()) or re.search(rb"[\x80-\xff]{4}", chunk):
-                    raise InvalidDataError(
-                        f"{self.name}, line {line}: invalid UTF-8",
-                        remedy="use dataset create --encoding, or convert it",
-                    ) from error
-                self.context.report(f"{self.name}: line {line} is not UTF-8; reading the file as Windows-1252")
-                return "cp1252"
+                return given or self._assume_western(chunk, line, follows_ascii=only_ascii)
+        if given and only_ascii:
+            return given
+        # One --encoding serves all files of a command, and other encodings hardly ever form valid UTF-8.
+        if given and not codecs.lookup(given).name.startswith("utf-8"):
+            self.context.report(f"{self.name} is valid UTF-8, which takes precedence over --encoding")
         return "utf-8-sig"
+
+    def _assume_western(self, chunk: bytes, line: int, *, follows_ascii: bool) -> str:
+        """Return Windows-1252 if it may fit, and show the result: only a reader can tell it from its relatives."""
+        is_damaged_utf8 = not (follows_ascii and chunk.decode(errors="ignore").isascii())
+        is_other_script = re.search(rb"[\x80-\xff]{4}", chunk)
+        if is_damaged_utf8 or is_other_script or "\ufffd" in chunk.decode("cp1252", errors="replace"):
+            raise InvalidDataError(f"{self.name}, line {line}: invalid UTF-8", remedy=_NAME_ENCODING)
+        words = [word.decode("cp1252") for word in dict.fromkeys(_ACCENTED_WORD.findall(chunk))]
+        self.context.report(
+            f"WARNING: {self.name}: line {line} is not UTF-8; as Windows-1252, the file has the words "
+            f"{abbreviate(words, _SHOWN_WORDS)}; if they look wrong, {_NAME_ENCODING}"
+        )
+        return "cp1252"
 
 
 def read_csv(file: File) -> Records:
@@ -118,6 +135,8 @@ def read_csv(file: File) -> Records:
             elif values:
                 file.context.report(f"{file.name}: left out rows whose fields are all empty")
             line = reader.line_num + 1
+    except UnicodeDecodeError as error:
+        raise InvalidDataError(f"{file.name} is not in {file.encoding}", remedy=_NAME_ENCODING) from error
     except (csv.Error, ValueError) as error:
         raise InvalidDataError(f"{file.name}, line {line}: {error}", remedy="check delimiters and quotes") from error
 
@@ -258,6 +277,23 @@ def _bounded_rows(batches: Iterator[Any], limit: int) -> Iterator[dict[str, Any]
         yield from batch.to_pylist()
 
 
+def read_excel(file: File) -> Records:
+    """Read one sheet of a workbook. Its first row names the columns."""
+    context = file.context
+    with closing(
+        excel.read_rows(file.path, context.sheet, lambda line: context.report(f"{file.name}: {line}"))
+    ) as rows:
+        _, first = next(rows, (0, []))
+        header = [to_text(name).strip() for name in first]
+        _require_unique(list(filter(None, header)))
+        for number, values in rows:
+            cells = enumerate(zip_longest(header, values))
+            record = {
+                name or f"Unnamed: {i}": to_text(value) for i, (name, value) in cells if name or value is not None
+            }
+            yield f"{file.name}, row {number}", record
+
+
 def read_npz(file: File) -> Records:
     """Read an extracted .npz archive, with one column per array. Integer labels `y` are class indices."""
     # Sorted as text, because Windows would sort the paths without regard to case, and so reorder the columns.
@@ -290,8 +326,11 @@ def _array_rows(file: File, arrays: dict[str, Any]) -> Records:
 def read_text(file: File) -> Records:
     """Read running text as passages that end at line breaks and concatenate to the file's exact contents."""
     with file.path.open(encoding=file.encoding, newline="") as source:
+        line = 1
         while text := source.read(TEXT_CHARACTERS):
-            yield file.name, {"text": text + source.readline(TEXT_CHARACTERS)}
+            text += source.readline(TEXT_CHARACTERS)
+            yield f"{file.name}, the passage from line {line}", {"text": text}
+            line += text.count("\n")
 
 
 TABLES = {
@@ -302,6 +341,7 @@ TABLES = {
     ".json": read_json,
     ".parquet": read_parquet,
     ".npz": read_npz,
+    **dict.fromkeys(excel.SUFFIXES, read_excel),
 }
 
 
@@ -320,6 +360,8 @@ def guess_suffix(path: Path) -> str:
             head = file.read(_HEAD_BYTES)
         if head.startswith(b"PK\x03\x04"):
             with zipfile.ZipFile(path) as archive:
+                if "xl/workbook.xml" in archive.namelist():
+                    return ".xlsx"
                 return ".npz" if all(name.endswith(".npy") for name in archive.namelist()) else ".zip"
         for magic, suffix in _COMPRESSED.items():
             if head.startswith(magic):

@@ -2,15 +2,14 @@
 
 import math
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import numpy as np
-from PIL import ExifTags
 
-from hydra_node.datasets import images
-from hydra_node.datasets.columns import Kind
+from hydra_node.datasets import dates, images
+from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse, to_image, to_text
@@ -18,6 +17,7 @@ from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse
 MAX_CATEGORIES = 1000
 _FEW = 20
 _PROSE_BYTES = 20
+_MOSTLY = 0.9
 _CODE = re.compile(r"0\d+|\d{17,}")
 _THOUSANDS = re.compile(r"[-+]?[1-9]\d{0,2}[,.]\d{3}")
 
@@ -28,9 +28,29 @@ Form = Literal[
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
     "list", "array", "nested", "messages", "message fields",
-    "image", "color", "location", "pages",
+    "image", "color", "pages",
 ]  # fmt: skip
 """What can be observed about a value. One value may have several forms."""
+
+
+@dataclass
+class DateSums:
+    """The number of some dates, the sum of their seconds, and that of their squares."""
+
+    count: int = 0
+    total: int = 0
+    squares: int = 0
+
+    def add(self, seconds: int) -> None:
+        """Account for a date."""
+        self.count += 1
+        self.total += seconds
+        self.squares += seconds**2
+
+    @property
+    def deviation(self) -> float:
+        """The standard deviation, in seconds."""
+        return math.sqrt(self.count * self.squares - self.total**2) / self.count
 
 
 @dataclass
@@ -48,6 +68,7 @@ class ColumnProfile:
         longest: Length of the longest text or conversation, in UTF-8 bytes.
         most_characters: The same in characters.
         squares: Sum of the numbers' squared deviations from `mean`.
+        date_sums: The values that are dates, under each order of day and month.
     """
 
     max_names: int = MAX_CATEGORIES
@@ -65,6 +86,7 @@ class ColumnProfile:
     high: float = -math.inf
     mean: float = 0.0
     squares: float = 0.0
+    date_sums: dict[DateOrder, DateSums] = field(default_factory=lambda: defaultdict(DateSums))
 
     def add(self, value: Any, where: str) -> None:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
@@ -89,6 +111,19 @@ class ColumnProfile:
             return "number"
         repeats = 0 < len(self.names) <= min(self.max_names, max(_FEW, self.scalars / 2))
         return "category" if repeats and self.most_characters <= MAX_NAME and not self.is_prose else "text"
+
+    @property
+    def has_dates(self) -> bool:
+        """Whether the values are dates. A few others among them are errors, which conversion reports."""
+        return any(sums.count >= _MOSTLY * self.scalars for sums in self.date_sums.values())
+
+    @property
+    def date_order(self) -> DateOrder | None:
+        """The order of day and month that the values prove, or None if they need one and prove none."""
+        counts = Counter({order: sums.count for order, sums in self.date_sums.items()})
+        if counts[DateOrder.DAY_FIRST] != counts[DateOrder.MONTH_FIRST]:
+            return max(DateOrder.DAY_FIRST, DateOrder.MONTH_FIRST, key=counts.__getitem__)
+        return DateOrder.EVIDENT if counts[DateOrder.EVIDENT] >= counts[DateOrder.DAY_FIRST] else None
 
     @property
     def is_prose(self) -> bool:
@@ -134,6 +169,8 @@ class ColumnProfile:
             return
         self._count("word", where)
         self.total_bytes += size
+        for order, seconds in dates.readings(name).items():
+            self.date_sums[order].add(seconds)
         if " " in name or not name.isascii():
             self._count("phrase", where)
 
@@ -165,8 +202,6 @@ class ColumnProfile:
         self.sizes[image.height, image.width] += 1
         if not self.counts["color"] and len({band.tobytes() for band in image.split()}) > 1:
             self._count("color", where)
-        if ExifTags.IFD.GPSInfo in image.getexif():
-            self._count("location", where)
         if image.info["pages"] > 1:
             self._count("pages", where)
 

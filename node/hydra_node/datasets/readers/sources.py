@@ -14,7 +14,7 @@ import pyarrow.parquet as pq
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, no_effect
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, formats
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.system import file_names
@@ -83,10 +83,10 @@ def _require_hosted(paths: Iterable[str], repository: str) -> None:
 _IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",
            ".mpo", ".ppm", ".pgm")  # fmt: skip
 _KINDS = dict.fromkeys(TABLES, "table") | dict.fromkeys(_IMAGES, "image") | {".txt": "text", ".md": "text"}
-_SYSTEM_FILE = re.compile(r"\..*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
+_SYSTEM_FILE = re.compile(r"\..*|~\$.*|__MACOSX|Thumbs\.db|desktop\.ini|@eaDir|\$RECYCLE\.BIN|Icon\r", re.I)
 _DOCUMENTATION = re.compile(r"(readme|licen[cs]e|dataset_infos?|dataset_dict|state)\.(md|txt|json)", re.I)
 _SPLIT = re.compile(r"(?<![a-z])(train|test|val|dev|eval)(?:ing|id|idation|uation)?(?![a-z])", re.I)
-_METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet)", re.I)
+_METADATA = re.compile(r"(metadata|labels|train|test)\.(csv|tsv|jsonl|parquet|xlsx)", re.I)
 _HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
 _PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
 _NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "filepath", "file_path", "photo")
@@ -107,7 +107,7 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
             split = ""
         if path.is_file() and format_of(path) in ARCHIVES:
             path = extractor.extract(path)
-        source = Source(name, path, SourceContext(report, options.encoding), extractor)
+        source = Source(name, path, SourceContext(report, options.encoding, options.sheet), extractor)
         source.find_files(split, options)
     return source
 
@@ -129,8 +129,6 @@ class Source:
         """Choose the files to read, and the columns that may refer to images."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
         paths = self._select_split(self._select_kind(found), split)
-        if options.encoding and all(format_of(path) in (*_IMAGES, ".parquet", ".npz") for path in paths):
-            raise no_effect("--encoding", "local text files")
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
@@ -139,6 +137,15 @@ class Source:
         self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
         usual = _PATH_COLUMNS + _NAME_COLUMNS if self._unlisted else _PATH_COLUMNS
         self._path_columns = {*usual, options.image} - {*options.drop, options.text, options.label}
+
+    def unused_option(self) -> InvalidDataError | None:
+        """Return the error for an option that applies to none of the files, if there is one."""
+        suffixes = set(map(format_of, self._files))
+        if self.context.encoding and suffixes <= {*_IMAGES, *excel.SUFFIXES, ".parquet", ".npz"}:
+            return no_effect("--encoding", "local text files")
+        if self.context.sheet and suffixes.isdisjoint(excel.SUFFIXES):
+            return no_effect("--sheet", "Excel files")
+        return None
 
     def __iter__(self) -> Records:
         records = self._records()
@@ -205,6 +212,10 @@ class Source:
         if not groups["table"] and not groups["image"]:
             column_roles.refuse_recordings([path.name for path in paths])
         chosen = groups[self._kind]
+        if not chosen and any(format_of(path) in (".xls", ".xlsb", ".ods", ".numbers") for path in paths):
+            raise InvalidDataError(
+                f"{self.name}: this spreadsheet format is not read", remedy="save it as .xlsx or CSV"
+            )
         if not chosen:
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
@@ -235,6 +246,8 @@ class Source:
             plain = unpack(self._root / path)
             if format_of(path) == ".parquet":
                 self._extractor.charge(max(0, formats.parquet_bytes(plain) - plain.stat().st_size))
+            elif format_of(path) in excel.SUFFIXES:
+                self._extractor.charge(excel.unpacked_bytes(plain))
         return File(plain, name, self.context)
 
     def _load_image(self, value: Any, table: Path, where: str) -> Any:

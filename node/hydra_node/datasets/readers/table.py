@@ -3,18 +3,22 @@
 import math
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, Kind, Role, Row, abbreviate
+from msgspec.structs import replace
+
+from hydra_node.datasets import dates, personal_data
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, labels, values
+from hydra_node.datasets.readers import ReadOptions, Report, column_roles, geotags, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.profile import ColumnProfile, Form
+from hydra_node.datasets.readers.screening import Screening
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.system import filesystem
 
@@ -29,13 +33,17 @@ _NOTES: dict[Form, str] = {
 
 
 @contextmanager
-def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iterator["Table"]:
+def open_table(
+    source: str | Path, options: ReadOptions, report: Report, *, publishes: bool = False
+) -> Iterator["Table"]:
     """Scan a file, folder, archive or hub dataset.
 
     Args:
         source: A path, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
         options: Overrides for what is otherwise inferred.
         report: Receives progress and a description of what was read or left out.
+        publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose
+            their GPS position.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
@@ -44,7 +52,12 @@ def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iter
         # Both passes make the same observations. The cache reports each only once.
         opened = open_source(str(source), options, scratch.resolve(), cache(report))
         with closing(opened):
-            table = Table(opened, options)
+            unused = opened.unused_option()
+            if unused and publishes:
+                raise unused
+            if unused:  # it may be meant for another of the command's files
+                report(f"{source}: {unused.what}")
+            table = Table(opened, options, publishes=publishes)
             table.scan()
             yield table
 
@@ -52,7 +65,7 @@ def open_table(source: str | Path, options: ReadOptions, report: Report) -> Iter
 class Table:
     """A scanned source with `count` rows and a profile of each column."""
 
-    def __init__(self, source: Source, options: ReadOptions) -> None:
+    def __init__(self, source: Source, options: ReadOptions, *, publishes: bool) -> None:
         self.name = source.name
         self.options = options
         self.report = source.context.report
@@ -60,11 +73,15 @@ class Table:
         self.profiles: dict[str, ColumnProfile] = {}
         self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
+        self._publishes = publishes
+        self._screening = Screening() if publishes else None  # None once there is nothing left to decide
+        self._left_out: set[int] = set()
+        self._located_photos = 0
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
         label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
-        for where, record in self._records("scanned"):
+        for row, (where, record) in enumerate(self._records("scanned")):
             for name, value in record.items():
                 if name not in self.profiles:
                     if len(self.profiles) == MAX_COLUMNS:
@@ -72,19 +89,42 @@ class Table:
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
                     self.profiles[name] = ColumnProfile(MAX_CLASSES) if name.lower() in label_names else ColumnProfile()
-                try:
-                    if name not in self.options.drop:
-                        self.profiles[name].add(value, where)
-                except (ValueError, TypeError) as error:
-                    raise _invalid(where, name, error) from error
+                if name not in self.options.drop:
+                    self._observe(row, where, name, value)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
-        column_roles.require_columns(self.options.drop, self.profiles)
+        if not self._left_out:
+            column_roles.require_columns(self.options.drop, self.profiles)
         self.profiles = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
         self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
         self.report(f"read {self.count:,} row(s) from {self.name}")
+
+    def screen(self, published: Collection[str]) -> None:
+        """Apply `options.personal_data` to the columns that will be published.
+
+        Raises:
+            InvalidDataError: They have personal data, and the user has chosen neither to skip nor to keep it.
+        """
+        found = self._screening.rows(published) if self._screening else set()
+        if not self._screening or not found:
+            return
+        summary = f"{len(found):,} of {self.count:,} row(s) with personal data: {self._screening.describe(published)}"
+        if self.options.personal_data == "keep":
+            self.report(f"WARNING: keeping {summary}")
+            return
+        if self.options.personal_data != "skip" or len(found) == self.count:
+            skip = "pass --personal-data skip to leave those rows out, " if len(found) < self.count else ""
+            remedy = f"remove it or its column, {skip}or pass --personal-data keep to publish it for good"
+            raise InvalidDataError(f"stopped before publishing {summary}", remedy=remedy)
+        self.report(f"left out {summary}")
+        # The names of categories and the means of numbers are published too, so they must forget those rows.
+        self._screening = None
+        self._left_out = found
+        self.profiles = {name: ColumnProfile(each.max_names) for name, each in self.profiles.items()}
+        self.count = 0
+        self.scan()
 
     def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
@@ -93,6 +133,7 @@ class Table:
             column_roles.reject_unused_options(self.options, assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
+        self.screen(list(self.profiles if keep_unused else assigned))
         tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
         for name, profile in self.profiles.items():
             if tabular and name not in assigned and profile.kind == "text":
@@ -106,16 +147,14 @@ class Table:
         hidden = {column.name for column in plain[_SHOWN:]}
         for name, column in columns.items():
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
-            located = self.profiles[name].counts["location"]
-            if located:
-                self.report(f"WARNING: {located:,} photo(s) contain GPS coordinates, which datasets and jobs publish")
         return columns
 
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
         """Yield the location and values of each row, given the target column for each source column to read."""
+        self.screen(columns)
         for name, column in columns.items():
             self._check(name, column)
-        converters = {name: values.converter(column) for name, column in columns.items()}
+        converters = {name: values.converter(self._as_written(name, column)) for name, column in columns.items()}
         aligned = [column.name for column in columns.values() if column.kind in ("words", "tags")]
         skipped = 0
         for where, record in self._records("converted"):
@@ -135,9 +174,43 @@ class Table:
                 yield where, row
         if skipped:
             self.report(f"left out {skipped:,} row(s) without a label")
+        if self._located_photos:
+            self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
+
+    def _observe(self, row: int, where: str, name: str, value: Any) -> None:
+        try:
+            self.profiles[name].add(value, where)
+            if self._screening:
+                self._screening.add(row, where, name, value)
+        except (ValueError, TypeError, RecursionError) as error:
+            raise _invalid(where, name, error) from error
+
+    def _as_written(self, name: str, column: Column) -> Column:
+        """Return a column with this source's order of day and month, which may differ from that of a reference."""
+        if not column.date:
+            return column
+        order = self.profiles[name].date_order
+        if order is None and column.date is not DateOrder.EVIDENT:
+            self.report(f"column {name!r}: reading dates {column.date}, as in the original data")
+        return replace(column, date=order or column.date)
+
+    def _without_position(self, cell: Any) -> Any:
+        """Return a cell whose photos, at any depth, have no GPS position. Raises ValueError."""
+        if isinstance(cell, dict):
+            return {name: self._without_position(each) for name, each in cell.items()}
+        if isinstance(cell, list):
+            return list(map(self._without_position, cell))
+        if not isinstance(cell, bytes):
+            return cell
+        cleaned = geotags.remove(cell)
+        if cleaned != cell:
+            self._located_photos += 1
+        return cleaned
 
     def _cell(self, record: dict[str, Any], name: str, column: Column) -> Any:
         cell = record.get(name)
+        if self._publishes and (column.kind == "image" or column.role == "unused"):
+            return self._without_position(cell)
         if cell is None and name in record and column.kind == "text" and column.role != "unused":
             return ""  # exporters write an empty text as null
         lists = self._label_lists.get(name)
@@ -151,7 +224,8 @@ class Table:
         """Make one pass over the source, reporting its progress."""
         reported = time.monotonic()
         count = 0
-        for count, (where, record) in enumerate(self._source, 1):
+        kept = (each for row, each in enumerate(self._source) if row not in self._left_out)
+        for count, (where, record) in enumerate(kept, 1):
             yield where, self._reshape(where, record)
             if time.monotonic() - reported > _PROGRESS_SECONDS:
                 self.report(f"{action} {count:,} rows")
@@ -233,14 +307,7 @@ class Table:
             absent = bool(profile.placeholders & self.gap_spellings)
             return column(names=self._categories(name, role), missing=absent and role != "label")
         if kind == "number":
-            count = profile.counts["number"]
-            if not count:
-                raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
-            mean = 0.0
-            if scale is None:
-                mean = profile.mean
-                scale = math.sqrt(profile.squares / count) or 1.0
-            return column(mean=mean, scale=scale, missing=count < self.count)
+            return self._number_column(name, role)
         if kind == "array":
             dtype = "uint8" if 0 <= profile.low <= profile.high <= 255 and not profile.counts["fraction"] else "float32"
             return column(shape=profile.shape, dtype=dtype, scale=1.0 if scale is None else scale)
@@ -250,11 +317,41 @@ class Table:
             return column(shape=(*shape, 3) if profile.counts["color"] else shape)
         return column(shape=(max(1, profile.longest),) if kind == "text" else ())
 
+    def _number_column(self, name: str, role: Role) -> Column:
+        profile = self.profiles[name]
+        if role == "input" and profile.has_dates:
+            return self._date_column(name)
+        count = profile.counts["number"]
+        if not count:
+            raise _invalid(self.name, name, "it has no numbers", "name another column with --label")
+        mean = 0.0
+        scale = self.options.scale
+        if scale is None:
+            mean = profile.mean
+            scale = math.sqrt(profile.squares / count) or 1.0
+        return Column(name, "number", role, mean=mean, scale=scale, missing=count < self.count)
+
+    def _date_column(self, name: str) -> Column:
+        profile = self.profiles[name]
+        order = profile.date_order
+        if order is None:
+            reason = "cannot tell whether the day or the month comes first"
+            raise _invalid(self.name, name, reason, "write dates as 2024-12-31, or --drop the column")
+        sums = profile.date_sums[order]
+        scale = max(sums.deviation, float(dates.DAY))
+        return Column(
+            name, "number", mean=sums.total / sums.count, scale=scale, missing=sums.count < self.count, date=order
+        )
+
     def _categories(self, name: str, role: Role) -> tuple[str, ...]:
         profile = self.profiles[name]
         if role == "label" and self.options.classes:
             return tuple(map(str, range(self.options.classes)))
         declared = self._source.context.names.get(name)
+        if declared and self._left_out:
+            declared = tuple(
+                each for each in declared if each in profile.names or not any(personal_data.search(each, name))
+            )
         if declared:
             return tuple(dict.fromkeys(values.parse(each)[0] for each in declared))
         if profile.kind == "number" and "point" in profile.first and "fraction" in profile.first:
@@ -274,7 +371,7 @@ class Table:
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]
-        if column.kind in ("number", "array"):
+        if column.kind in ("number", "array") and not column.date:
             facts.append(f"from {profile.low:g} to {profile.high:g}")
         gaps = self.count - profile.scalars
         if column.missing and gaps:

@@ -14,7 +14,8 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets.columns import Column, Message, ToolCall, abbreviate
+from hydra_node.datasets import dates
+from hydra_node.datasets.columns import Column, DateOrder, Message, ToolCall, abbreviate
 
 # Convert conversations and tools in the formats of OpenAI and ShareGPT to what transformers' chat templates read.
 
@@ -128,7 +129,7 @@ def _parsed(value: Any) -> Any:
 
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
 """What programs write for a missing value. It is a class only if the source declares it as one."""
-MISSING = NULLS | {"", "NA", "N/A", "n/a", "None", "?"}
+MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
 """Spellings of a missing number. Among names, "None" can be an answer and "NA" a country."""
 MAX_NAME = 200
 _NUMBER = re.compile(r"[-+]?((\d+\.?\d*|\.\d+|(\d+|\d{1,3}(\.\d{3})+),\d+)(e[-+]?\d+)?|inf|infinity)", re.A | re.I)
@@ -168,7 +169,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
     indices = {name: index for index, name in enumerate(column.names)}
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
-        "number": _to_number,
+        "number": partial(_to_date, column.date) if column.date else _to_number,
         "category": partial(_to_category, indices),
         "categories": lambda names: sorted(set(_to_indices(indices, names))),
         "tags": partial(_to_indices, indices),
@@ -208,6 +209,11 @@ def _to_number(value: Any) -> float | None:
     if name not in MISSING and (number is None or abs(number) > _MAX_FLOAT32):
         raise ValueError(f"{name[:60]!r} is not a finite number")
     return number
+
+
+def _to_date(order: DateOrder, value: Any) -> float | None:
+    name = to_name(value)
+    return None if name in MISSING else float(dates.parse(name, order))
 
 
 def to_name(value: Any) -> str:

@@ -120,6 +120,7 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
     matched = _match_columns(table, schema.typed_columns())
     _require_named_columns(table.options, matched)
+    table.screen(matched)  # before any note repeats a category's name
     extra = [name for name in table.profiles if name not in matched]
     if extra:
         table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")

@@ -16,7 +16,7 @@ from cachetools import TTLCache
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.datasets import items
+from hydra_node.datasets import items, personal_data
 from hydra_node.datasets.features import encoded_columns
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
@@ -43,6 +43,7 @@ class UploadQuery(msgspec.Struct):
     licence: Annotated[str, msgspec.Meta(max_length=200)]
     account: str
     payout: str = ""
+    keep_personal_data: bool = False
 
 
 class SignatureQuery(msgspec.Struct):
@@ -117,7 +118,7 @@ class DataApi:
         return web.Response(body=examples[index].image, content_type="image/jpeg")
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
-        """Receive items and return the values that the contributor must sign."""
+        """Receive items and return the values that the contributor must sign, or else the personal data in them."""
         query = _parse(request, UploadQuery)
         account = parse_address(query.account)
         payout = query.payout and parse_address(query.payout)
@@ -131,6 +132,10 @@ class DataApi:
                 await self._receive(request, subnet, body, size * _max_items(policy))
                 async with self._workers:
                     found = _split_items(body, size)
+                    if item_kind(policy) == "text" and not query.keep_personal_data:
+                        flagged = await asyncio.to_thread(_find_personal_data, found)
+                        if flagged:
+                            return web.json_response({"personal_data": flagged})
                     sender = {"account": account, "payout": payout, "subnet": subnet}
                     draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, query.licence, **sender)
             finally:
@@ -215,6 +220,13 @@ def _require_room(used: Counter[str], subnet: str, size: int) -> None:
 def _split_items(body: bytearray, size: int) -> list[items.Item]:
     records = (bytes(body[start : start + size]) for start in range(0, len(body), size))
     return [items.Item(each[LABEL_BYTES:], int.from_bytes(each[:LABEL_BYTES], "little")) for each in records]
+
+
+def _find_personal_data(texts: list[items.Item]) -> list[dict[str, Any]]:
+    """Return the index and the first finding, masked, of each text that has personal data."""
+    decoded = (item.features.rstrip(b"\0").decode(errors="replace") for item in texts)
+    findings = (next(personal_data.search(text), None) for text in decoded)
+    return [{"index": index, "found": str(finding)} for index, finding in enumerate(findings) if finding]
 
 
 def _footprint(draft: UnsignedUpload) -> int:

@@ -17,9 +17,9 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.datasets import images, items, records, sharded
+from hydra_node.datasets import dates, images, items, records, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, DateOrder
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -396,6 +396,15 @@ def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
     assert classify(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
     with pytest.raises(HydraError, match="row 1, column 'x': absent"):
         classify(tmp_path / "out", [{"y": 1}])
+
+
+def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_empty(ipfs, draft, tmp_path):
+    day = Column("day", "number", date=DateOrder.DAY_FIRST, mean=dates.YEAR / 2, scale=dates.YEAR)
+    label = Column("label", "category", "label", names=("open", "closed", "strike"))
+    moments = range(0, dates.YEAR, dates.DAY)
+    rows = [{"day": float(each), "label": int(dates.to_datetime(each).weekday() >= 5)} for each in moments]
+    export.write_folder(ipfs, train(ipfs, draft("mlp", ([day, label], rows), lr=0.05))[0], tmp_path / "out")
+    assert classify(tmp_path / "out", [{"day": "2025-03-07"}, {"day": "08/03/2025"}]) == ["open", "closed"]
 
 
 def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):

@@ -40,14 +40,14 @@ async def subnet(request: web.Request) -> web.Response:
 
 
 @contextlib.asynccontextmanager
-async def serving(**options: Any) -> AsyncIterator[tuple[aiohttp.ClientSession, int]]:
+async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncIterator[tuple[aiohttp.ClientSession, int]]:
     numbers = itertools.count()
 
     def draft(*_: object, subnet: str, **__: object) -> MagicMock:
         submission = MagicMock(id=str(next(numbers)), subnet=subnet)
         return MagicMock(submission=submission, payload=b"", authorization={"message": {}})
 
-    api = data.DataApi(MagicMock(open_campaigns=lambda: {1: POLICY}, draft=draft, submissions={}))
+    api = data.DataApi(MagicMock(open_campaigns=lambda: {1: policy}, draft=draft, submissions={}))
     async with (
         server.Gateway([web.get("/subnet", subnet), *api.routes()], **options).running("127.0.0.1", 0) as port,
         aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http,
@@ -124,6 +124,18 @@ def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) 
                 writer.close()
 
     tasks.run(flood())  # the commands' loop, whose sockets differ from asyncio's
+
+
+async def test_personal_data_cannot_be_signed_until_the_visitor_keeps_it() -> None:
+    columns = [{"name": "text", "kind": "text", "shape": [20]}]
+    schema = {"modality": "text", "dtype": "u1", "shape": (20,), "scale": 1, "classes": 1, "columns": columns}
+    body = b"".join(bytes(4) + text.ljust(20, b"\0") for text in (b"hello", b"202-555-0142"))
+    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
+        async with http.post(UPLOAD, data=body) as response:
+            assert await response.json() == {"personal_data": [{"index": 1, "found": "phone number ***42"}]}
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 404
+        assert await status(http.post(UPLOAD + "&keep_personal_data=true", data=body)) == 200
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 200
 
 
 async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

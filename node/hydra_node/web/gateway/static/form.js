@@ -4,6 +4,7 @@
 import { tokens } from "./amounts.js";
 import { groupTable, moment, preview } from "./display.js";
 import { at, field, h, reporting, showFacts } from "./dom.js";
+import { charactersIn } from "./items.js";
 import { get, set } from "./vendor/idb-keyval.js";
 
 const CHOSEN = "hydra-campaign";
@@ -156,7 +157,9 @@ function showTerms(campaign, currency) {
 
   const unlisted = labels.length - MAX_LABELS_SHOWN;
   const facts = {
-    Wanted: wantsPhotos ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels` : `Texts of up to ${shape[0]} bytes`,
+    Wanted: wantsPhotos
+      ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels`
+      : `Texts of up to ${charactersIn(shape[0])} characters`,
     Labels: labels.slice(0, MAX_LABELS_SHOWN).join(", ") + (unlisted > 0 ? ` and ${unlisted} more` : ""),
     Pay: price && `Up to ${tokens(price, currency)} an item, plus any extra pay`,
   };

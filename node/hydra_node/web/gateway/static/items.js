@@ -1,6 +1,10 @@
 // Conversion of photos and texts to a campaign's items. Only feature bytes are uploaded, never a file.
 
 const THUMBNAIL_SIDE = 160;
+const BYTES_PER_CHARACTER = 3;
+
+/** Return how many characters fit into a text of `bytes`, in Tamil or Chinese as in English. */
+export const charactersIn = (bytes) => Math.floor(bytes / BYTES_PER_CHARACTER);
 
 function draw(source, width, height) {
   const canvas = Object.assign(document.createElement("canvas"), { width, height });
@@ -38,8 +42,9 @@ export async function photoItem(file, [height, width, channels = 1]) {
 /** Return a text as zero-padded UTF-8. */
 export function textItem(text, [length]) {
   const features = new Uint8Array(length);
-  if (new TextEncoder().encodeInto(text, features).read < text.length) {
-    throw new Error(`“${text.slice(0, 30)}…” is too long. The limit is ${length} bytes.`);
+  const { read } = new TextEncoder().encodeInto(text, features);
+  if (read < text.length) {
+    throw new Error(`“${text.slice(0, 30)}…” is too long by ${[...text.slice(read)].length} characters.`);
   }
   return { features, text };
 }

@@ -4,6 +4,7 @@ import { tokens } from "./amounts.js";
 import { groupTable, moment, preview } from "./display.js";
 import { at, field, h, reporting } from "./dom.js";
 import { encode } from "./items.js";
+import { askAboutPersonalData, Choice } from "./personal.js";
 import { getJson, request } from "./request.js";
 import { delMany, get, set, update } from "./vendor/idb-keyval.js";
 import { contributor } from "./wallet.js";
@@ -52,6 +53,22 @@ async function forget(id) {
 }
 
 /**
+ * Upload the form's items and return what is to be signed. Throws if the visitor holds back personal data in them.
+ *
+ * @param {Form} form
+ */
+async function upload(form, query, items) {
+  const answer = await ask("submissions", query, encode(items));
+  if (!answer.personal_data) return answer;
+  const choice = await askAboutPersonalData(answer.personal_data);
+  if (choice === Choice.KEEP) return ask("submissions", { ...query, keep_personal_data: true }, encode(items));
+  if (choice === Choice.BACK) throw new Error("Nothing was submitted.");
+  const flagged = new Set(answer.personal_data.map(({ index }) => items[index]));
+  await form.keep(form.items.filter((item) => !flagged.has(item)));
+  throw new Error("Those texts are removed. Nothing was submitted yet: check the rest, and submit again.");
+}
+
+/**
  * Upload and sign the form's items, and return the message to show.
  *
  * @param {Form} form
@@ -66,7 +83,7 @@ export async function submit(form) {
   try {
     const licence = licences[field("licence").value];
     const query = { campaign: number, licence, account: signer.address, payout: signer.payout };
-    const { id, ...values } = await ask("submissions", query, encode(sent));
+    const { id, ...values } = await upload(form, query, sent);
     at("data-status").textContent = "Signing …";
     const signatures = { signature: await signer.signCommit(number, values), permit: await signer.signPermit() };
     // Recorded first: the gateway may accept the submission even if its answer is lost.

@@ -1,0 +1,116 @@
+"""Stream the rows of an Excel workbook. No formula or macro is run: a formula counts by the result that was saved."""
+
+import zipfile
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from datetime import datetime, time
+from itertools import chain, islice
+from pathlib import Path
+from typing import Any
+
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.readers import Report, archives
+
+SUFFIXES = (".xlsx", ".xlsm")
+MAX_UNPACKED_BYTES = 512 * 1024 * 1024
+_MAX_ROWS = 1 << 20  # as in Excel
+_TITLE_ROWS = 10
+_AS_CSV = "save the sheet as CSV"
+
+NumberedRow = tuple[int, list[Any]]
+
+
+def unpacked_bytes(path: Path) -> int:
+    """Return the size that a workbook declares, beyond which zipfile reads nothing. Raises ValueError if excessive."""
+    with zipfile.ZipFile(path) as archive:
+        members = archive.infolist()
+    if any(each.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for each in members):
+        raise ValueError(f"unsupported compression method; {_AS_CSV}")
+    size = sum(each.file_size for each in members)
+    if size > MAX_UNPACKED_BYTES:
+        raise ValueError(f"possible decompression bomb: it expands to {size:,} bytes; {_AS_CSV}")
+    return size
+
+
+def read_rows(path: Path, sheet_name: str, report: Report) -> Generator[NumberedRow]:
+    """Yield the header and the filled rows of a sheet, by default the first with a table. Raises ValueError."""
+    with _workbook(path, results=True) as book, ExitStack() as stack:
+        if sheet_name and sheet_name not in book.sheetnames:
+            raise ValueError(
+                f"there is no sheet {sheet_name!r}; pass --sheet with one of {abbreviate(book.sheetnames)}"
+            )
+        visible = [sheet.title for sheet in book.worksheets if sheet.sheet_state == "visible"]
+        for title in [sheet_name] if sheet_name else visible:
+            rows = stack.enter_context(closing(_filled_rows(path, book[title])))
+            top = list(islice(rows, _TITLE_ROWS))
+            if len(top) < 2:
+                continue
+            others = [name for name in book.sheetnames if name != title]
+            if others and not sheet_name:
+                report(f"reading the sheet {title!r}, but not {abbreviate(others)}; see --sheet")
+            header = next((index for index, (_, values) in enumerate(top[:-1]) if _is_header(values, top[-1][1])), 0)
+            if header:
+                report(f"left out the title above row {top[header][0]}")
+            yield from chain(top[header:], rows)
+            return
+
+
+def _is_header(values: list[Any], later_row: list[Any]) -> bool:
+    """A single cell above a wider table is its title."""
+    return len(values) - values.count(None) > 1 or len(values) >= len(later_row)
+
+
+@contextmanager
+def _workbook(path: Path, *, results: bool) -> Iterator[Any]:
+    import openpyxl
+
+    with path.open("rb") as file:
+        yield openpyxl.load_workbook(file, read_only=True, data_only=results, keep_links=False)
+
+
+def _numbered_cells(sheet: Any) -> Iterator[tuple[int, tuple[Any, ...]]]:
+    sheet.reset_dimensions()  # some programs declare a wrong size, which would cut the table short
+    return enumerate(sheet.iter_rows(), 1)
+
+
+def _formula_cells(path: Path, title: str) -> Generator[tuple[int, tuple[Any, ...]]]:
+    with _workbook(path, results=False) as book:
+        yield from _numbered_cells(book[title])
+
+
+def _filled_rows(path: Path, sheet: Any) -> Generator[NumberedRow]:
+    from openpyxl.cell.read_only import EMPTY_CELL
+
+    # A few bytes can name a far cell, or repeat a long shared text.
+    allowance = archives.FREE_BYTES + archives.MAX_RATIO * path.stat().st_size
+    with closing(_formula_cells(path, sheet.title)) as formulas:
+        for number, cells in _numbered_cells(sheet):
+            values = list(map(_value, cells))
+            allowance -= len(values) + sum(len(each) for each in values if isinstance(each, str))
+            if allowance < 0 or number > _MAX_ROWS:
+                raise ValueError(f"possible decompression bomb: too many or too large cells; {_AS_CSV}")
+            # A formula that was never calculated looks like a blank cell. Only a second reading tells them apart.
+            blanks = [each for each in cells if each is not EMPTY_CELL and each.value is None and each.data_type == "n"]
+            if blanks:
+                _refuse_formulas(blanks, next(row for place, row in formulas if place == number))
+            while values and values[-1] is None:
+                values.pop()
+            if values:
+                yield number, values
+
+
+def _refuse_formulas(blanks: list[Any], row_with_formulas: tuple[Any, ...]) -> None:
+    for cell in blanks:
+        if row_with_formulas[cell.column - 1].data_type == "f":
+            raise ValueError(
+                f"the formula in {cell.coordinate} has no saved result; open the file in Excel and save it"
+            )
+
+
+def _value(cell: Any) -> Any:
+    value = cell.value
+    if isinstance(value, datetime) and value.time() == time.min:
+        return value.date()
+    if type(value) is int and set(cell.number_format) == {"0"}:
+        return str(value).zfill(len(cell.number_format))  # a postal code, such as 00501
+    return value

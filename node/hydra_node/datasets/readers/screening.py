@@ -1,0 +1,88 @@
+"""Keep track of the rows of a source that hold personal data, so that none is published by accident."""
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from decimal import Decimal
+from typing import Any
+
+from hydra_node.datasets import personal_data
+from hydra_node.datasets.personal_data import Finding, PersonalData
+from hydra_node.datasets.readers import values
+
+_SHOWN_ROWS = 5
+_SHOWN_COLUMNS = 10
+_LONG_NUMBER = re.compile(r"\d{14,19}")
+
+
+@dataclass
+class _Hits:
+    """The numbers of some rows, and a masked description of the first few."""
+
+    rows: list[int] = field(default_factory=list)
+    examples: list[str] = field(default_factory=list)
+
+    def add(self, row: int, where: str, found: Iterable[Finding]) -> None:
+        self.rows.append(row)
+        if len(self.examples) < _SHOWN_ROWS:
+            self.examples.append(f"{where} ({', '.join(map(str, found))})")
+
+
+class Screening:
+    """The personal data in each column. Which columns will be published is known only after all rows were seen."""
+
+    def __init__(self) -> None:
+        self._certain = defaultdict[str, _Hits](_Hits)
+        self._bare_cards = defaultdict[str, _Hits](_Hits)
+        self._long_numbers = Counter[str]()
+
+    def add(self, row: int, where: str, column: str, cell: Any) -> None:
+        """Search one cell."""
+        found: dict[PersonalData, Finding] = {}
+        is_long_number = False
+        for heading, text in _texts(column, cell):
+            is_long_number = not isinstance(cell, list | dict) and bool(_LONG_NUMBER.fullmatch(text))
+            for finding in personal_data.search(text, heading):
+                found.setdefault(finding.kind, finding)
+        if is_long_number:
+            self._long_numbers[column] += 1
+        if found:
+            hits = self._bare_cards if is_long_number else self._certain
+            hits[column].add(row, where, found.values())
+
+    def rows(self, columns: Iterable[str]) -> set[int]:
+        """Return the numbers of the rows that have personal data in any of `columns`."""
+        return {row for _, hits in self._hits(columns) for row in hits.rows}
+
+    def describe(self, columns: Iterable[str]) -> str:
+        """Say where `columns` have personal data, without repeating it."""
+        parts = []
+        for column, hits in self._hits(columns):
+            unlisted = len(hits.rows) - len(hits.examples)
+            more = f" and {unlisted:,} more" if unlisted else ""
+            parts.append(f"column {column!r} in {', '.join(hits.examples)}{more}")
+        return "; ".join(parts[:_SHOWN_COLUMNS])
+
+    def _hits(self, columns: Iterable[str]) -> Iterator[tuple[str, _Hits]]:
+        for column in columns:
+            if column in self._certain:
+                yield column, self._certain[column]
+            # Up to a tenth of any long identifiers pass for cards. In a column of cards, nearly all do.
+            if 3 * len(self._bare_cards[column].rows) > self._long_numbers[column]:
+                yield column, self._bare_cards[column]
+
+
+def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
+    """Yield each text or single number within a cell, after the name of its column or field."""
+    if isinstance(cell, str | int | float | Decimal):
+        yield heading, values.to_text(cell).strip().removesuffix(".0")
+    elif isinstance(cell, dict):
+        for name, value in cell.items():
+            yield from _texts(str(name), value)
+    elif isinstance(cell, list | tuple):
+        # In a list of words, a number may span several.
+        yield heading, " ".join(each for each in cell if isinstance(each, str))
+        for each in cell:
+            if isinstance(each, dict | list | tuple):
+                yield from _texts(heading, each)

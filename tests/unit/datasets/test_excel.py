@@ -1,0 +1,60 @@
+"""Workbooks are read as Excel shows them, and hostile ones are refused."""
+
+import io
+import zipfile
+from datetime import date
+
+import openpyxl
+import pytest
+
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import archives
+from tests.support.ipfs.datasets import create, named_values
+
+
+def workbook(folder, old=b"<f>1+2</f>", new=b"<f>1+2</f><v>3</v>"):
+    """Write an empty sheet and two tables, with a replacement in their XML that by default calculates the formula."""
+    book = openpyxl.Workbook()
+    sales = [
+        ["Our sales"],
+        [],
+        ["day", "zip", "sum", "label"],
+        [date(1970, 1, 2), 501, "=1+2", "a"],
+        [None, 7, 1.5, "b"],
+    ]
+    for title, rows in {"Sales": sales, "Notes": [["text"], ["hi"]]}.items():
+        sheet = book.create_sheet(title)
+        for row in rows:
+            sheet.append(row)
+    book["Sales"]["B4"].number_format = book["Sales"]["A5"].number_format = "00000"
+    book.save(file := io.BytesIO())
+    with zipfile.ZipFile(file) as saved, zipfile.ZipFile(folder / "a.xlsx", "w", zipfile.ZIP_DEFLATED) as edited:
+        for name in saved.namelist():
+            edited.writestr(name, saved.read(name).replace(old, new))
+    return folder / "a.xlsx"
+
+
+def test_cells_and_sheets(tmp_path):
+    path = workbook(tmp_path)
+    data, report = create(path)
+    assert named_values(data) == {"day": [86_400, None], "zip": ["00501", "7"], "sum": [3, 1.5], "label": ["a", "b"]}
+    assert "reading the sheet 'Sales', but not Sheet, Notes" in report
+    assert named_values(create(path, sheet="Notes")[0]) == {"text": ["hi"]}
+    with pytest.raises(InvalidDataError, match="no sheet 'Other'"):
+        create(path, sheet="Other")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "reason"),
+    [
+        (b"", b"", "the formula in C4 has no saved result"),
+        (b"Our sales", b" " * 5_000_000, "bomb"),
+        (b"<sheetData>", b"<sheetData>" + b'<row><c r="XFD1" t="str"/></row>' * 1000, "bomb"),
+        (b"<worksheet", b'<!DOCTYPE a [<!ENTITY b "c">]><worksheet', "invalid XML"),
+    ],
+    ids=["uncalculated", "compressed", "far cells", "entities"],
+)
+def test_refusals(tmp_path, monkeypatch, old, new, reason):
+    monkeypatch.setattr(archives, "FREE_BYTES", 100_000)
+    with pytest.raises(InvalidDataError, match=reason):
+        create(workbook(tmp_path, old, new))

@@ -1,0 +1,69 @@
+"""Personal data stops a publication, and numbers of other kinds do not. All names and numbers are invented."""
+
+import json
+
+import pytest
+
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.personal_data import PersonalData, find
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from tests.support.ipfs.datasets import create, write_files
+
+PERSONAL = {
+    PersonalData.CARD: (
+        "4111 1111 1111 1111 12/29", "in 2024 5555-5555-5555-4444.", "3782 822463 10005", "卡号4111111111111111",
+    ),
+    PersonalData.EMAIL: ("Write to a.b+c@mail.example.co.uk.", "请写信给li@example.cn谢谢", "ADA@EXAMPLE.ORG"),
+    PersonalData.PHONE: (
+        "+1 202 555 0100", "+254712123456", "+44 (0)20 7946 0958", "0049 30 23125 123", "(202) 555-0100 24 hours",
+        "202.555.0100", "020 7946 0958", "06 39 98 12 34", "030/23125123", "090-1234-5678", "(11) 96123-4567",
+        "81234 56789", "8 (912) 345-67-89", "call me on 07700900123", "我的电话是13123456789", "Tel. 612 345 678",
+        "٠١٠ ٠١٢٣ ٤٥٦٧", "my number is 555-0100", "202-555-0100/202-555-0101", "Ada-202-555-0100", "02 1234 5678",
+    ),
+}  # fmt: skip
+HARMLESS = (
+    "2024-03-01 10:30:00+01:00", "01.02.2024 10:30", "call on 01/02/2024", "call at 1709289000", "20240301103000",
+    "1 234 567 890", "$2,025,550,100", "the phone costs 1249999", "5+12025550100=12025550105", "900-250-1000=-350",
+    "order 202-555-0100", "2025550100", "4111 1111 1111 1112", "0.4111111111111111", "+33.612345678", "02134-1234",
+    "ISBN 0-306-40615-2", "192.168.100.200", "550e8400-0291-4114-a716-446655440000", "@ada.hello", "icon@2x.png",
+    "2019-2020", "10 20 30 40 50", "112-2025550-1234567", "INV-202-555-0100", "01 02 03 04 05 06",
+)  # fmt: skip
+
+
+def test_what_is_found():
+    assert [text for kind, texts in PERSONAL.items() for text in texts if find(text) != {kind}] == []
+    assert list(filter(find, HARMLESS)) == []
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"text": "hi", "unused": "ada@example.com"},
+        {"label": "a", "paid_with": 4111111111111111.0},
+        {"label": "a", "homePhone": 2025550100},
+        {"messages": [{"role": "user", "content": "Hi,\n202-555-0100"}]},
+        {"tags": ["O"] * 3, "tokens": ["020", "7946", "0958"]},
+    ],
+)
+def test_publication_stops_with_the_place_but_not_the_value(tmp_path, row):
+    path = write_files(tmp_path, {"a.jsonl": json.dumps(row)})
+    with pytest.raises(InvalidDataError, match=f"column '{[*row][-1]}' in .*line 1.*--personal-data keep") as stopped:
+        create(path)
+    message = str(stopped.value).replace(str(path), "")
+    assert not any(part in message for part in ("ada@", "4111", "555", "7946"))
+    assert len(create(path, personal_data="keep")[0]) == 1
+    with open_table(path, ReadOptions(), print) as local:
+        assert len(list(local.rows(local.infer_columns(keep_unused=True)))) == 1
+
+
+def test_skipped_rows_leave_no_trace_in_the_columns(tmp_path):
+    rows = "by,amount,x,label\nada@example.com,1,,a\npost,2,,a\npost,4111111111111111,,b\nshop,4,,b\n"
+    data, report = create(write_files(tmp_path, {"a.csv": rows}), personal_data="skip", drop=("x",))
+    assert (len(data), data.columns[0].names, data.columns[1].mean) == (2, ("post", "shop"), 3)
+    assert "left out 2 of 4 row(s)" in report and "ada@" not in report
+
+
+def test_identifiers_that_pass_the_checksum_by_chance_are_no_cards(tmp_path):
+    rows = "key,label\n" + "".join(f"{4111111111111100 + n},a\n" for n in range(30))
+    assert len(create(write_files(tmp_path, {"a.csv": rows}))[0]) == 30
