@@ -79,7 +79,7 @@ def _print_text(report: dict[str, Any], model: Path) -> None:
     ]
     print_table(("trainer", "samples", "owed", "paid", "slashed"), pay)
     for stage, metrics in report["metrics"].items():
-        print(f"{stage:>6}: {describe_metrics(metrics)} on {metrics['samples']:,} held-out samples")
+        print(f"{stage:>6}: {describe_metrics(metrics)}")
     print(f'load the model with from_pretrained("{model}")')
 
 

@@ -64,6 +64,7 @@ if TYPE_CHECKING:
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
     from hydra_node.roles.sponsor.networks import classify as classify
     from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
+    from hydra_node.roles.sponsor.outcome.results import Outcome as Outcome
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
@@ -97,6 +98,7 @@ _MODULES = {
     "Limits": "client.volunteer.limits",
     "NodeStatus": "client.background",
     "Operation": "client.operation",
+    "Outcome": "roles.sponsor.outcome.results",
     "PaymentOptions": "client.quote",
     "ReadOptions": "datasets.readers",
     "SgdSpec": "compute.spec",

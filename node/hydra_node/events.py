@@ -78,6 +78,7 @@ class Topic(StrEnum):
     INVITED_LATE = auto()
     KEEP_RUNNING = auto()
     MODEL_NOT_PINNED = auto()
+    NOT_EVALUATED = auto()
     NO_VALIDATORS = auto()
     READS_PADDING = auto()
     ROUNDED_WEIGHTS = auto()
@@ -85,6 +86,7 @@ class Topic(StrEnum):
     SHORT_DURATION = auto()
     SHORT_WINDOW = auto()
     SUBMISSIONS_ERASED = auto()
+    TEST_SET = auto()
     UNUSUAL_SCALE = auto()
     # A trainer
     AWAITING_COMMITTEE = auto()
@@ -312,6 +314,12 @@ class ModelExported(Event, frozen=True, tag="model"):
     cid: str
     file: str
     metrics: dict[str, dict[str, float]]
+
+
+class Evaluated(Event, frozen=True):
+    """A job's model was run on a test set. `outcome` has the fields of an `Outcome`, as JSON values."""
+
+    outcome: dict[str, Any]
 
 
 class DatasetBuilt(Event, frozen=True, tag="dataset"):

@@ -52,6 +52,7 @@ _COMMANDS = {
     "invite": "network.invite",
     "job cancel": "job.cancel",
     "job create": "job_create.create",
+    "job evaluate": "job.evaluate",
     "job export": "job.export",
     "job leave": "job.leave",
     "job list": "listing.list_jobs",

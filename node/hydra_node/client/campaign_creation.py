@@ -8,16 +8,16 @@ from functools import partial
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.client import reference
+from hydra_node.client import datasets, reference
 from hydra_node.client.account import positive_amount, require_tokens
 from hydra_node.client.arguments import require_type
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
+from hydra_node.client.inputs import names
 from hydra_node.client.node import Node
 from hydra_node.client.requests import CampaignRequest
 from hydra_node.client.session import Session
 from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
-from hydra_node.datasets.readers.table import open_table
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
@@ -47,7 +47,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     invited = list(dict.fromkeys(map(parse_address, _as_tuple(request.invite))))
-    with open_table(request.reference, request.columns, session.note, publishes=True) as table:
+    with datasets.scan(session, names.resolve(session, request.reference), request.columns) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
             instructions=request.instructions,
@@ -70,7 +70,9 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     packed = items.pack(schema, examples)
     wants = parse_wants(_as_tuple(request.wants), schema)
     client = session.signer
-    key = request_key(request, client.currency, "reference", "encoder", "language_model")
+    key = request_key(
+        request, client.currency, "reference", "encoder", "language_model", reference=names.name_of(request.reference)
+    )
     resumed = resume_opening(session, key)
     if resumed:
         invite_once(client, resumed, invited, session.report)

@@ -6,7 +6,7 @@ Each method imports what it needs, so that reading a balance does not wait for t
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
@@ -28,6 +28,7 @@ if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign
     from hydra_node.client.datasets import Dataset
     from hydra_node.client.diagnosis import Finding
+    from hydra_node.client.inputs.names import Source
     from hydra_node.client.jobs import Job
     from hydra_node.client.requests import CampaignRequest, JobRequest
     from hydra_node.client.storage import Storage
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
+    from hydra_node.roles.sponsor.outcome.results import Outcome
 
 RoleName = Literal["trainer", "validator"]
 Profile = Literal["public", "testnet", "devnet"]
@@ -139,7 +141,7 @@ class Client:
         """What the wallet's node keeps on disk."""
         from hydra_node.client.storage import Storage
 
-        return Storage(Node(self.session).block_store())
+        return Storage(Node(self.session).block_store(), self._resolve)
 
     def start_node(self, *, locked: bool = False, until_idle: bool = False, relay_limit: float = 2.0) -> int:
         """Run the wallet's node in a process that outlives this one, and return the ID of that process.
@@ -246,6 +248,36 @@ class Client:
 
         listing.require_job(self.session.reader, number, Kind.TRAINING)
         return Job(self.session, number)
+
+    def evaluate(
+        self,
+        *jobs: Job | int,
+        test: Source | None = None,
+        group_by: Sequence[str] = (),
+        columns: ReadOptions | None = None,
+    ) -> list[Outcome]:
+        """Run finished jobs' models on a test set, on this machine, and return each one's results by class and group.
+
+        The dashboard and later model cards show the latest results. This needs no password.
+
+        Args:
+            *jobs: One job, or several to compare with the first on the same rows.
+            test: Labeled rows with the training data's columns. Default: the `test` of the last job that has one.
+            group_by: Columns of `test` by whose values the results are divided. Default: as in that job's request.
+            columns: How to read `test`, if its columns have other names than in training.
+
+        Raises:
+            NoModelError: A job has no audited model, or none yet.
+            InvalidDataError: The test set does not fit a job's training data.
+        """
+        from hydra_node.client.inputs import evaluation
+        from hydra_node.client.jobs import Job
+        from hydra_node.datasets.readers import ReadOptions
+
+        for each in jobs:
+            require_type("a job", each, Job | int)
+        numbers = [each.number if isinstance(each, Job) else int(each) for each in jobs]
+        return evaluation.evaluate(self.session, numbers, test, group_by, columns or ReadOptions())
 
     def jobs(self) -> list[Summary]:
         """List the chain's training jobs, oldest first."""
@@ -362,19 +394,24 @@ class Client:
 
     @extras.explained()
     def create_dataset(
-        self, source: str | Path, *, columns: ReadOptions | None = None, license_name: str = "none"
+        self, source: Source, *, columns: ReadOptions | None = None, license_name: str = "none"
     ) -> Dataset:
-        """Import a file, a folder, a hub dataset or the CID of a file, without a campaign.
+        """Import a file, a folder, a hub dataset, a CID or the data of a campaign.
 
         Peers can read the dataset while the wallet's node runs.
         """
         from hydra_node.client import datasets
         from hydra_node.datasets.readers import ReadOptions
 
-        return datasets.create(self.session, str(source), columns or ReadOptions(), license_name)
+        return datasets.create(self.session, self._resolve(source), columns or ReadOptions(), license_name)
 
     def dataset(self, cid: str) -> Dataset:
-        """Return the dataset with this CID. Nothing is fetched yet."""
+        """Return the dataset with this CID, without fetching it. "campaign:N" waits for that campaign's dataset."""
         from hydra_node.client.datasets import Dataset
 
-        return Dataset(self.session, cid)
+        return Dataset(self.session, self._resolve(cid))
+
+    def _resolve(self, source: Source) -> str:
+        from hydra_node.client.inputs import names
+
+        return names.resolve(self.session, source)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
@@ -18,6 +19,7 @@ from hydra_node.datasets import exporting, importing
 from hydra_node.datasets.campaign_manifest import Manifest, load_manifest, locked_entries, save, unseal
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset
 from hydra_node.events import Busy, DatasetCreated, DatasetExported, DatasetRenewed, DatasetUnsealed, Listener
 from hydra_node.ipfs.disk import atomic_create
@@ -56,7 +58,7 @@ class Dataset:
             raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .npz")
         export = exporting.export_npz if path.suffix.lower() == ".npz" else exporting.export_parquet
         cid = Cid.parse(self.cid)
-        get_keys = self._key_ring().get_keys
+        get_keys = key_ring(self._session).get_keys
         if not path.suffix:
             path.mkdir(exist_ok=True)
 
@@ -107,15 +109,12 @@ class Dataset:
         self._session.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
 
         def decrypt(ipfs: IpfsClient) -> Dataset:
-            public = unseal(ipfs, load_manifest(ipfs, Cid.parse(self.cid)), self._key_ring().get_keys)
+            public = unseal(ipfs, load_manifest(ipfs, Cid.parse(self.cid)), key_ring(self._session).get_keys)
             cid = str(save(ipfs, public))
             self._session.report(DatasetUnsealed(f"dataset {cid}: {pluralize(len(public), 'item')}", cid, len(public)))
             return Dataset(self._session, cid)
 
         return _with_peers(self._session, decrypt)
-
-    def _key_ring(self) -> KeyRing:
-        return KeyRing(SecretStore(Node(self._session).folder / KEYS_FOLDER))
 
     def _request_keys(self, manifest: Manifest) -> None:
         client = self._session.signer
@@ -125,6 +124,24 @@ class Dataset:
                 await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
 
         self._session.run(request)
+
+
+def key_ring(session: Session) -> KeyRing:
+    """Return the keys of the sealed data that the wallet's node may read."""
+    return KeyRing(SecretStore(Node(session).folder / KEYS_FOLDER))
+
+
+@contextmanager
+def scan(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
+    """Scan data that will be published: a path, a hub name, or the CID of a file, a folder or a public dataset."""
+    with ExitStack() as stack:
+        if importing.file_cid(source) or importing.dataset_cid(source):
+            yield _with_peers(
+                session,
+                lambda ipfs: stack.enter_context(importing.scan(ipfs, source, columns, session.note, publishes=True)),
+            )
+        else:
+            yield stack.enter_context(open_table(source, columns, session.note, publishes=True))
 
 
 def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> Dataset:

@@ -203,12 +203,13 @@ def request_key(request: Any, currency: Currency, *inputs: str, **replaced: obje
     Args:
         request: A dataclass. Fields at their default are omitted, so that new options change no key.
         currency: That of its amounts, which count by their value.
-        *inputs: The fields that may name a file or folder, which then counts by its contents.
+        *inputs: The fields that may name files or folders, which then count by their contents.
         **replaced: What stands in for fields that JSON cannot hold.
     """
     chosen = _chosen(request, currency, replaced)
     for name in chosen.keys() & inputs:
-        chosen[name] = _contents(Path(str(chosen[name])).expanduser()) or chosen[name]
+        sources = chosen[name] if isinstance(chosen[name], tuple) else [chosen[name]]
+        chosen[name] = [_contents(Path(str(each)).expanduser()) or each for each in sources]
     return hashlib.sha256(json.dumps(chosen, sort_keys=True, default=str).encode()).hexdigest()
 
 
@@ -295,7 +296,8 @@ async def follow(sponsor: Sponsor, node: Node, report: Listener, number: int, *,
             await asyncio.to_thread(background.hand_over, node, report, number)
             return None
         text = f"keep this running until validators have accepted; for its state, run: hydra-node {noun} show {number}"
-        report(Notice(text, Topic.KEEP_RUNNING, job=number))
+        if not job.ended_at:
+            report(Notice(text, Topic.KEEP_RUNNING, job=number))
         if job.kind == Kind.TRAINING:
             return await _follow_training(sponsor, report, number)
         await sponsor.wait_for_committee(number)

@@ -5,26 +5,23 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from rich.filesize import decimal
 
 from hydra_node.chain.amounts import Currency, pluralize
-from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase
-from hydra_node.chain.enums import Kind
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.client.account import require_tokens
 from hydra_node.client.arguments import require_type
-from hydra_node.client.campaigns import Campaign
-from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
-from hydra_node.client.listing import require_job, title_file
+from hydra_node.client.inputs import evaluation, names, training_data
+from hydra_node.client.listing import title_file
 from hydra_node.client.node import Node
 from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
 from hydra_node.client.reference import warn_of_pixel_scale
@@ -52,6 +49,7 @@ from hydra_node.roles.sponsor import phones
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
+from hydra_node.roles.sponsor.outcome import records
 from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import extras
 from hydra_node.system.allocator import release_freed_memory
@@ -69,18 +67,20 @@ class JobCreation:
 
     Attributes:
         provisional: CIDs that were stored for the job, and that nobody needs unless it is opened.
+        parts: CIDs of files that were imported only to be combined, which nobody needs even then.
     """
 
     session: Session
     request: JobRequest
     provisional: set[str] = field(default_factory=set)
+    parts: set[str] = field(default_factory=set)
 
     def dry_run(self) -> Plan:
         """Return the plan, and keep nothing of it."""
         self._check_request()
         _ = self.session.signer  # a password prompt belongs in the caller's thread
         with self._discarding_unused():
-            return self.session.run(self._plan)[0]
+            return self._make_plan()[0]
 
     def open(self, *, wait: bool) -> int:
         """Open the job unless an equal request has, `follow` it, and return its number.
@@ -97,7 +97,7 @@ class JobCreation:
             if key:
                 self._require_funds()
             with self._discarding_unused():
-                _, price = session.run(self._plan)
+                _, price = self._make_plan()
                 if not key:
                     key = request_key(
                         self.request, currency, model=price.spec.program, data=price.spec.dataset, loss=None
@@ -108,9 +108,32 @@ class JobCreation:
                     self._confirm(price)
                 self.provisional.clear()
         if number is None:
-            return session.run(partial(self._escrow, price, key, wait))
-        session.run(partial(resume, session, number=number, wait=wait))
+            number = session.run(partial(self._escrow, price, key, wait))
+        else:
+            if self._holdout:
+                evaluation.remember(session, number, self._holdout)
+            session.run(partial(resume, session, number=number, wait=wait))
+        if wait and self._holdout:
+            session.run(partial(evaluation.evaluate_as_requested, session, number))
         return number
+
+    @cached_property
+    def _sources(self) -> dict[str, str]:
+        """What each name in the request's data stands for."""
+        return {name: names.resolve(self.session, name) for name in names.names_in(self.request.data)}
+
+    @cached_property
+    def _holdout(self) -> records.Holdout | None:
+        request = self.request
+        if request.test is None:
+            return None
+        # The other options choose the training data's columns. One that is dropped there may define the groups here.
+        options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
+        return evaluation.locate(self.session, request.test, request.group_by, options)
+
+    def _make_plan(self) -> tuple[Plan, Quote]:
+        _ = self._sources, self._holdout  # a campaign is awaited in the caller's thread, where Ctrl-C arrives
+        return self.session.run(self._plan)
 
     @property
     def _has_module(self) -> bool:
@@ -127,7 +150,8 @@ class JobCreation:
             raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         if request.links not in (None, "home", "lan"):
             raise InvalidOptionError(f"invalid links {request.links!r}", expected='"home" or "lan"')
-        is_named = isinstance(request.data, str | Path | Campaign | Dataset)
+        self._check_test_options()
+        is_named = bool(names.names_in(request.data))
         if not self._has_module:
             if request.loss or request.padding or not is_named:
                 raise InvalidOptionError(
@@ -142,6 +166,14 @@ class JobCreation:
                     raise InvalidOptionError(f"{name} has no effect on your own module", remedy="remove it")
             self._reject_reading_options("your own module", may_name_license=True)
         extras.require(extras.Extra.SPONSOR)
+
+    def _check_test_options(self) -> None:
+        if self.request.group_by and self.request.test is None:
+            raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
+        if self.request.test is not None and self._has_module:
+            raise InvalidOptionError(
+                "only your own code can run your module on a test set", remedy="remove test, and use Job.load_into"
+            )
 
     def _reject_reading_options(self, reason: str, *, may_name_license: bool = False) -> None:
         given = [name for name, value in vars(self.request.columns).items() if value != getattr(ReadOptions, name)]
@@ -161,13 +193,16 @@ class JobCreation:
         reward = self.session.signer.currency.format(price.offer.reward, "exact")
         published = "your module and its data"
         if not self._has_module:  # somebody else's job file can name any path on this machine
-            published = f"the data {_data_name(self.request)!r} and the model {str(self.request.model)!r}"
+            data = ", ".join(map(repr, self._sources))
+            published = f"the data {data} and the model {str(self.request.model)!r}"
         self.session.confirm(f"Publish {published}, and escrow {reward} for {length}?")
 
     async def _escrow(self, price: Quote, key: str, wait: bool, report: Listener) -> int:
         spec = price.spec
         node = Node(self.session)
         write_private(title_file(self.session, spec.digest()), job_title(spec).encode())
+        if self._holdout:
+            records.save_holdout(self.session.config.home, spec.digest(), self._holdout)
         async with node.shared(self.session.signer) as host:
             sponsor = Sponsor(host, self.session.signer, report)
             number = await sponsor.open_job(
@@ -178,13 +213,13 @@ class JobCreation:
 
     @contextlib.contextmanager
     def _discarding_unused(self) -> Iterator[None]:
-        """On exit, delete what is still `provisional`, unless the node already held it on entry."""
+        """On exit, delete the `parts` and what is still `provisional`, unless the node already held it on entry."""
         store = Node(self.session).block_store()
         before = store.pins()
         try:
             yield
         finally:
-            unused = [cid for cid in store.pins() - before if str(cid) in self.provisional]
+            unused = [cid for cid in store.pins() - before if str(cid) in self.provisional | self.parts]
             if unused:
                 store.discard(*unused)
 
@@ -221,36 +256,34 @@ class JobCreation:
         request = self.request
         note = partial(_note, report)
         if isinstance(request.model, str | Path):
-            dataset = await self._dataset(host, report)
+            dataset = await asyncio.to_thread(self._dataset, host, report)
             return await asyncio.to_thread(
                 planner.draft, host.ipfs, str(request.model), dataset, request.training, note
             )
-        assert request.loss is not None and not isinstance(request.data, str | Path | Campaign | Dataset)
-        draft = partial(custom.draft, host.ipfs, request.model, request.loss, request.data, request.training)
+        assert request.loss is not None
+        data = cast("custom.Data", request.data)
+        draft = partial(custom.draft, host.ipfs, request.model, request.loss, data, request.training)
         return await asyncio.to_thread(draft, padding=request.padding, license_name=request.license_name, note=note)
 
-    async def _dataset(self, host: Host, report: Listener) -> Cid:
-        """Return the dataset that the request names, which is imported if it is not one yet."""
+    def _dataset(self, host: Host, report: Listener) -> Cid:
+        """Return the one dataset that the request's data make up, and check any test set against it. Blocking."""
         request = self.request
-        client = self.session.signer
-        data = _data_name(request)
-        note = partial(_note, report)
-        campaign = re.fullmatch(r"campaign:(\d+)", data)
-        if campaign:
-            self._reject_reading_options("a campaign's data")
-            number = int(campaign[1])
-            await asyncio.to_thread(require_job, client, number, Kind.CAMPAIGN)
-            if not (await asyncio.to_thread(client.escrow.job, number)).ended_at:
-                phase = await asyncio.to_thread(current_phase, client, number)
-                note(f"waiting for the end of campaign {number}: {phase}")
-            return await Sponsor(host, client, report).build_dataset(number)
-        if re.fullmatch(r"baf[a-z2-7]{40,}", data) and not importing.file_cid(data):
-            self._reject_reading_options("a dataset CID")
-            return Cid.parse(data)
-        read = request.training.for_reading(replace(request.columns, keep_unused=False))
-        create = partial(importing.create, host.ipfs, data, read, license_name=request.license_name, report=note)
-        cid = await asyncio.to_thread(create)
-        self.provisional.add(str(cid))
+        sources = self._sources.values()
+        if all(map(importing.dataset_cid, sources)):
+            self._reject_reading_options("a campaign's data or a dataset CID")
+        cid = training_data.gather(
+            host.ipfs,
+            self._sources,
+            request.training.for_reading(replace(request.columns, keep_unused=False)),
+            license_name=request.license_name,
+            report=partial(_note, report),
+            on_stored=lambda stored: self.parts.add(str(stored)),
+        )
+        if str(cid) in self.parts:
+            self.parts.remove(str(cid))
+            self.provisional.add(str(cid))
+        if self._holdout:
+            evaluation.check(self.session, host.ipfs, self._holdout, dataset=cid, sources=sources, report=report)
         return cid
 
     def _links(self) -> Links:
@@ -331,16 +364,8 @@ def job_key(request: JobRequest, currency: Currency) -> str:
     """Return the key by which a request that names its model finds its job again."""
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
-    return request_key(request, currency, *inputs, data=_data_name(request))
-
-
-def _data_name(request: JobRequest) -> str:
-    match request.data:
-        case Campaign(number=number):
-            return f"campaign:{number}"
-        case Dataset(cid=cid):
-            return cid
-    return str(request.data)
+    # The test set is no part of the job, so a corrected one must not escrow a second reward.
+    return request_key(request, currency, *inputs, data=names.names_in(request.data), test=None, group_by=())
 
 
 def _describe_checking(price: Quote) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,6 +14,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.client.account import require_tokens
 from hydra_node.client.escrow import FETCH_TIMEOUT, Escrowed, EscrowStatus, fetch_spec, resume
+from hydra_node.client.inputs import evaluation
 from hydra_node.client.listing import require_job
 from hydra_node.client.node import Node
 from hydra_node.compute.spec import TrainingSpec
@@ -26,6 +28,7 @@ from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.roles.sponsor import evaluations
+from hydra_node.roles.sponsor.outcome import records, wording
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
@@ -100,6 +103,7 @@ class Job(Escrowed["Job"]):
     def export(self, out: str | Path) -> ModelExported:
         """Save the trained model, with its held-out metrics and a model card that shows how to load it.
 
+        The card includes the latest results on a test set, but an export never waits for them.
         The wallet's node then keeps the model. Validators keep it for 30 days.
 
         Args:
@@ -115,13 +119,15 @@ class Job(Escrowed["Job"]):
             raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
         client = self._session.reader
         require_job(client, number, Kind.TRAINING)
-        write = write_file if path.suffix == ".safetensors" else write_folder
+        has_card = path.suffix != ".safetensors"
 
         async def download(report: Listener) -> ModelExported:
             report(Busy("waiting for the model's download and evaluation"))
             with atomic_create(path) as temporary:
                 async with Node(self._session).guest(client) as host:
                     trained = await find_model(client, host.ipfs, number)
+                    outcome = records.load_outcome(self._session.config.home, str(trained.checkpoint))
+                    write = partial(write_folder, test_results=wording.for_card(outcome)) if has_card else write_file
                     what = f"job {number}'s dataset, which the metrics need,"
                     with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
                         metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
@@ -129,6 +135,10 @@ class Job(Escrowed["Job"]):
                 evaluations.save(self._session.config.home, str(trained.checkpoint), metrics)
             lines = [f"{path}: the model of job {number}, {trained.checkpoint}"]
             lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
+            if outcome:
+                lines.append(wording.headline(outcome))
+            elif has_card and records.load_holdout(self._session.config.home, trained.spec.digest()):
+                lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
             exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(path), metrics, job=number)
             report(exported)
             return exported
@@ -203,7 +213,9 @@ class Job(Escrowed["Job"]):
         self._session.report(Notice(f"left job {number}; you can unstake {when}", Topic.LEFT, job=number))
 
     async def _follow(self, report: Listener) -> Job:
-        await resume(self._session, report, self.number)
+        checkpoint = await resume(self._session, report, self.number)
+        if checkpoint and not records.load_outcome(self._session.config.home, str(checkpoint)):
+            await evaluation.evaluate_as_requested(self._session, self.number, report)
         return self
 
 

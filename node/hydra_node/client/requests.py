@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
 from hydra_node.client.account import Amount
-from hydra_node.client.arguments import check_fields
+from hydra_node.client.arguments import check_fields, require_type
 from hydra_node.client.quote import PaymentOptions
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.roles.sponsor.options import TrainingOptions
@@ -14,8 +14,7 @@ from hydra_node.roles.sponsor.options import TrainingOptions
 if TYPE_CHECKING:
     from torch import nn
 
-    from hydra_node.client.campaigns import Campaign
-    from hydra_node.client.datasets import Dataset
+    from hydra_node.client.inputs.names import Source
     from hydra_node.compute.exact.tracing import Loss
     from hydra_node.roles.sponsor.custom import Data
 
@@ -30,9 +29,12 @@ class JobRequest:
         model: "mlp" or "cnn" to train from scratch, a hub name or folder to fine-tune, or your own `nn.Module`.
             A module is not modified. It trains in float32 and in its current mode, and parameters that do not require
             grad stay frozen. Seed its initialization, or a repeated request will open a second job.
-        data: A file or folder, a hub dataset, a CID, a `Campaign` or a `Dataset`. For a module, it is instead a mapping
-            of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each
-            item is read once, so random augmentation is frozen.
+        data: A file or folder, a hub dataset, a CID, "campaign:N", a `Campaign` or a `Dataset`, or a list of these to
+            combine. For a module, it is instead a mapping of arrays with one row per sample, or a map-style
+            `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation is frozen.
+        test: Labeled rows on which `Job.wait` evaluates the trained model. They never leave this machine, and another
+            test set opens no second job.
+        group_by: Columns of `test` by whose values the results are divided. The model need not read them.
         reward: The tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Required, except on a
             devnet.
         title: The job's public name. Default: what it trains.
@@ -52,7 +54,9 @@ class JobRequest:
     """
 
     model: "str | Path | nn.Module"
-    data: "str | Path | Campaign | Dataset | Data"
+    data: "Source | Sequence[Source] | Data"
+    test: "Source | None" = None
+    group_by: Sequence[str] = ()
     reward: Amount = ""
     title: str = ""
     loss: "Loss | None" = None
@@ -76,7 +80,7 @@ class CampaignRequest:
 
     Attributes:
         reference: A file or folder of clean examples, which defines what an item is and becomes public. It needs at
-            least 22 distinct items, and better 120 or more.
+            least 22 distinct items, and better 120 or more. An earlier campaign or a dataset can serve as well.
         reward: The total to escrow. What is not spent is refunded.
         title: A short description of the requested data.
         instructions: What contributors should know before they collect it.
@@ -105,7 +109,7 @@ class CampaignRequest:
         request_id: A new name opens a second campaign for an otherwise equal request.
     """
 
-    reference: str | Path
+    reference: "Source"
     reward: Amount
     title: str = "training data"
     instructions: str = ""
@@ -133,4 +137,7 @@ class CampaignRequest:
     request_id: str = ""
 
     def __post_init__(self) -> None:
+        from hydra_node.client.inputs.names import Source  # imports pyarrow, which --help should not wait for
+
+        require_type("reference", self.reference, Source)
         check_fields(self)

@@ -1,5 +1,6 @@
 """What a wallet's node keeps on disk."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum, auto
 
@@ -26,14 +27,15 @@ class Content:
 
 
 class Storage:
-    """The block store of a wallet's node, whether or not that is running."""
+    """The block store of a wallet's node, whether or not that is running. A `cid` may also be "campaign:N"."""
 
-    def __init__(self, store: BlockStore) -> None:
+    def __init__(self, store: BlockStore, resolve: Callable[[str], str]) -> None:
+        self._resolve = resolve
         self._store = store
 
     def keep(self, cid: str, *, publish: bool = False) -> None:
         """Have the node fetch and pin content once it runs. With `publish`, it also copies it to its Kubo daemon."""
-        root = Cid.parse(cid)
+        root = Cid.parse(self._resolve(cid))
         self._store.want(root)
         if publish:
             self._store.mark_public(root)
@@ -50,7 +52,7 @@ class Storage:
 
     def remove(self, cid: str) -> int:
         """Delete content, stop fetching it, and return the bytes freed. Blocks shared with other content stay."""
-        root = Cid.parse(cid)
+        root = Cid.parse(self._resolve(cid))
         # A running job's evidence is not the user's to delete: its loss would cost pay or stake.
         removable = ("model/", "base-model/")
         models = [pin for pin, (tag, target) in self._pins().items() if tag.startswith(removable) and target == root]

@@ -37,6 +37,10 @@ INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataErr
 """The errors that follow from a dataset's content alone, so that every reader gets them."""
 
 
+class MissingSplitError(InvalidDataError):
+    """A file or folder lacks the requested split."""
+
+
 def no_effect(option: str, lacking: str) -> InvalidDataError:
     """Return the error for an option that needs something, such as "images", which the data is `lacking`."""
     return InvalidDataError(f"{option} has no effect, because the data has no {lacking}", remedy=f"remove {option}")

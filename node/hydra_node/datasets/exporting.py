@@ -104,11 +104,11 @@ def describe(data: Dataset) -> str:
     """Return the README.md of a folder that holds `data` as `DATA_FILE`."""
     card = f"---\ntags: [hydra]\nconfigs: [{{config_name: default, data_files: {DATA_FILE}}}]\n---\n\n"
     card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n"
-    card += f"- License: {_cell(data.license_name) or 'unknown'}\n- CID: {data.cid}\n"
+    card += f"- License: {markdown_cell(data.license_name) or 'unknown'}\n- CID: {data.cid}\n"
     if not isinstance(data, CampaignDataset):
         return card
     manifest = data.manifest
-    card += f"\n## Provenance\n\nAccepted under the rule {_cell(manifest.rule)}. Rows are in this order.\n\n"
+    card += f"\n## Provenance\n\nAccepted under the rule {markdown_cell(manifest.rule)}. Rows are in this order.\n\n"
     card += _header("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload")
     for entry in manifest.entries:
         card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.licence_hash.hex(), entry.payload)
@@ -120,7 +120,9 @@ def describe(data: Dataset) -> str:
     card += "\n## Coverage and acceptance when the campaign was scored\n\n"
     card += _header("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")
     for number, known, given, taken in manifest.groups:
-        card += _row(_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else "")
+        card += _row(
+            markdown_cell(names.get(number, "?")), known, given, taken, f"{taken / given:.1%}" if given else ""
+        )
     return card
 
 
@@ -129,8 +131,9 @@ def escape_markdown(line: str) -> str:
     return "".join(f"\\{each}" if each in "\\|<>[]`" else each for each in line)
 
 
-def _cell(untrusted: str) -> str:
-    shown = (each if each.isprintable() else repr(each)[1:-1] for each in untrusted[:MAX_GROUP_NAME])
+def markdown_cell(untrusted: str, limit: int | None = MAX_GROUP_NAME) -> str:
+    """Return up to `limit` characters of a stranger's text as one escaped line."""
+    shown = (each if each.isprintable() else repr(each)[1:-1] for each in untrusted[:limit])
     return escape_markdown("".join(shown))
 
 

@@ -2,13 +2,18 @@
 
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
+from typing import Any
 
-from hydra_node.datasets import sharded
+from hydra_node.datasets import exporting, sharded
+from hydra_node.datasets.campaign_manifest import KeyLookup, locked_entries, no_keys
+from hydra_node.datasets.columns import Column, abbreviate, with_role
+from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
-from hydra_node.datasets.readers.table import open_table
+from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system import filesystem
@@ -20,6 +25,61 @@ def file_cid(source: str) -> Cid | None:
     """Return the CID if `source` names a file or directory in IPFS, as opposed to a path or a dataset manifest."""
     match = _UNIXFS_CID.fullmatch(source)
     return Cid.parse(match[1]) if match else None
+
+
+def dataset_cid(source: str) -> Cid | None:
+    """Return the CID if `source` names a dataset."""
+    is_dataset = re.fullmatch(r"baf[a-z2-7]{40,}", source) and not file_cid(source)
+    return Cid.parse(source) if is_dataset else None
+
+
+def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> sharded.Dataset:
+    """Open a dataset, or raise KeyMissingError if it is sealed. Pass no keys if its rows will be published."""
+    data = sharded.open_dataset(ipfs, cid, get_keys=get_keys)
+    if isinstance(data, sharded.CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
+        raise KeyMissingError(
+            f"the dataset {cid} is sealed", remedy=f"make a public copy, and name that: hydra-node dataset open {cid}"
+        )
+    return data
+
+
+@contextmanager
+def scan(
+    ipfs: IpfsClient,
+    source: str,
+    options: ReadOptions,
+    report: Report,
+    get_keys: KeyLookup = no_keys,
+    *,
+    publishes: bool = False,
+) -> Iterator[Table]:
+    """Like `open_table`, also for the CID of a file, a folder or a dataset. The table no longer needs `ipfs`."""
+    cid = dataset_cid(source)
+    if cid is None:
+        with _local_copy(ipfs, source, report) as path, open_table(path, options, report, publishes=publishes) as table:
+            yield table
+        return
+    data = open_readable(ipfs, cid, get_keys)
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+        file = folder / f"{cid}.parquet"
+        exporting.export_parquet(data, file)
+        with open_table(file, _keeping_roles(data.columns, options), report, publishes=publishes) as table:
+            yield table
+
+
+def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptions:
+    """Fill in the options that give an exported dataset its roles back, unless the user has named other columns."""
+    kept = [column for column in columns if column.name not in options.drop]
+    inputs = with_role(kept, "input")
+    named: dict[str, Any] = {}
+    for role in ("label", "prompt", "completion"):
+        named[role] = ",".join(each.name for each in kept if each.role == role)
+    for kind in ("text", "image", "messages"):
+        named[kind] = ",".join(each.name for each in inputs if each.kind == kind)
+    if any(getattr(options, option) for option in named):
+        named = {}
+    scale = next((each.scale for each in inputs if each.kind == "array" and each.scale != 1), None)
+    return replace(options, scale=options.scale or scale, **named)
 
 
 @contextmanager
@@ -43,20 +103,32 @@ def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
         yield str(path)
 
 
-def create(ipfs: IpfsClient, source: str, options: ReadOptions, *, license_name: str, report: Report) -> Cid:
+def create(
+    ipfs: IpfsClient,
+    source: str,
+    options: ReadOptions,
+    *,
+    license_name: str,
+    report: Report,
+    like: Sequence[Column] = (),
+) -> Cid:
     """Stream a file, folder, archive or hub dataset into a pinned dataset and return its CID.
 
     Args:
         ipfs: The node that stores the dataset.
-        source: A path, the CID of a file or directory, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
+        source: A path, the CID of a file, directory or dataset, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
         options: Overrides for what is otherwise inferred.
         license_name: License of the data.
         report: Receives progress and a description of what was read or left out.
+        like: The columns to read, if the rows will join other data. Default: inferred.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    with _local_copy(ipfs, source, report) as path, open_table(path, options, report, publishes=True) as table:
-        columns = table.infer_columns(keep_unused=options.keep_unused)
+    with scan(ipfs, source, options, report, publishes=True) as table:
+        columns = table.columns_like(like) if like else table.infer_columns(keep_unused=options.keep_unused)
+        extra = [name for name in table.profiles if name not in columns]
+        if like and extra:
+            report(f"left out columns that the other data does not train on: {abbreviate(extra)}")
         rows = (row for _, row in table.rows(columns))
         return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)

@@ -94,6 +94,15 @@ class Dataset(ABC):
         limits = {column.name: len(column.names) + MAX_NEW_CATEGORIES for column in self.declared_columns}
         return {column.name: limits[column.name] for column in self.columns if len(column.names) > limits[column.name]}
 
+    def used_columns(self) -> tuple[Column, ...]:
+        """Return the columns that determine a model's inputs and classes.
+
+        A crowded column loses its rarest new categories, or one contributor could make a network arbitrarily wide.
+        """
+        limits = self.crowded_columns()
+        used = [column for column in self.columns if column.role != "unused"]
+        return tuple(msgspec.structs.replace(column, names=column.names[: limits.get(column.name)]) for column in used)
+
     def __len__(self) -> int:
         return self._starts[-1]
 

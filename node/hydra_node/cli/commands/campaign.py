@@ -1,7 +1,6 @@
 """`hydra-node campaign`: create and manage data campaigns."""
 
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import Annotated, Any
 
 import segno
@@ -40,7 +39,9 @@ class CampaignOptions:
 
 
 def create(
-    reference: Annotated[Path, typer.Option(help=f"Clean examples, which become public: {FORMATS}.")],
+    reference: Annotated[
+        str, typer.Option(help=f"Clean examples, which become public: {FORMATS}; a CID; or campaign:N.")
+    ],
     reward: Annotated[str, typer.Option(help="Total reward to escrow, such as 1000.")],
     title: Annotated[str, typer.Option(help="Short description of the requested data.")] = "training data",
     *,

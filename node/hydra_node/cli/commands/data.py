@@ -10,6 +10,7 @@ from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.cli.console.client_options import (
     AccountOptions,
     DataDirOption,
+    FetchOptions,
     NodeOptions,
     SignerOptions,
     StoreOptions,
@@ -22,7 +23,7 @@ from hydra_node.client.node import Node
 from hydra_node.client.submissions import SubmissionStatus
 from hydra_node.errors import HydraError
 
-ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file.")]
+ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]
 
 
 def submit(
@@ -93,7 +94,7 @@ def keep(
     content: ContentArgument,
     publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
     *,
-    node: StoreOptions,
+    node: FetchOptions,
     output: Output,
 ) -> None:
     """Queue content to be fetched and pinned. Your node fetches it once it is running and a peer provides it.
@@ -116,7 +117,7 @@ def list_(node: StoreOptions, output: Output) -> None:
     output.table("content", ("cid", "state", "tag"), rows, "no pinned or queued content")
 
 
-def remove(content: ContentArgument, node: StoreOptions, output: Output) -> None:
+def remove(content: ContentArgument, node: FetchOptions, output: Output) -> None:
     """Delete content and stop fetching it. Blocks shared with other content are kept.
 
     Example: hydra-node data remove bafybei...

@@ -8,12 +8,14 @@ import typer
 
 from hydra_node.cli.console.client_options import (
     ChainOptions,
+    FetchOptions,
     GuestOptions,
     NodeOptions,
     SignerOptions,
     SwarmOptions,
     open_client,
 )
+from hydra_node.cli.console.data_options import ColumnOptions, GroupByOption, TestOption
 from hydra_node.cli.console.options import (
     NumberArgument,
 )
@@ -99,6 +101,25 @@ def export(
     Example: hydra-node job export 2 --out my-model/
     """
     Job(open_client(output, chain, node).session, number).export(out)
+
+
+def evaluate(
+    jobs: Annotated[list[int], typer.Argument(min=1, help="IDs of finished jobs. The first is the baseline.")],
+    test: TestOption = "",
+    group_by: GroupByOption = [],
+    *,
+    columns: ColumnOptions,
+    node: FetchOptions,
+    output: Output,
+) -> None:
+    """Measure finished jobs by class and group, and compare them.
+
+    Runs the models on this machine, on the same rows. Without --test, it uses the test set and the groups that were
+    given to `job create`. The dashboard and later model cards show the latest results.
+
+    Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
+    """
+    open_client(output, node).evaluate(*jobs, test=test or None, group_by=group_by, columns=columns.read_options())
 
 
 def verify(

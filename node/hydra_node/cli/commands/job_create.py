@@ -14,7 +14,7 @@ from hydra_node.cli.console.client_options import (
     NodeOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import ImportOptions, LicenseOption
+from hydra_node.cli.console.data_options import GroupByOption, ImportOptions, LicenseOption, TestOption
 from hydra_node.cli.console.groups import StrictCommand
 from hydra_node.cli.console.job_file import SPEC_OVERRIDES, apply_job_file, overridden_keys
 from hydra_node.cli.console.options import (
@@ -28,7 +28,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.options import DEFAULT_MEMORY, TrainingOptions
 from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Task
 
-_COMMON_OPTIONS = ("model", "data", "title", "reward", "label", "epochs", "batch", "lr", "lora", "file", "dry_run")
+_COMMON_OPTIONS = ("model", "data", "test", "title", "reward", "label", "epochs", "batch", "lora", "file", "dry_run")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,7 +70,9 @@ def _print_all_options(context: typer.Context, wanted: bool) -> None:
 def create(
     context: typer.Context,
     model: Annotated[str, typer.Option(help="Hub name, folder, or mlp or cnn from scratch.")] = "",
-    data: Annotated[str, typer.Option(help="File, folder, hub dataset, CID or campaign:N.")] = "",
+    data: Annotated[list[str], typer.Option(help="File, folder, hub name, CID or campaign:N. Repeatable.")] = [],
+    test: TestOption = "",
+    group_by: GroupByOption = [],
     title: Annotated[str, typer.Option(help="Public name of the job. Default: what it trains.")] = "",
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     task: Annotated[Task | None, typer.Option(help="What the model learns. Default: inferred.")] = None,
@@ -117,6 +119,8 @@ def create(
     request = JobRequest(
         model=model,
         data=data,
+        test=test or None,
+        group_by=group_by,
         reward=reward,
         title=title,
         columns=columns.read_options(),

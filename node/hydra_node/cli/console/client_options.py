@@ -108,7 +108,12 @@ class GuestOptions(SwarmOptions, StoreOptions):
 
 
 @dataclass(frozen=True, kw_only=True)
-class NodeOptions(GuestOptions, SignerOptions):
+class FetchOptions(GuestOptions, SignerOptions):
+    """The options of a command that names data. It unlocks the wallet only for campaign:N or for sealed data."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeOptions(FetchOptions):
     """The options of a command that runs a wallet's node."""
 
     listen: ListenOption = ""

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Collection, Iterable, Sequence
 
-from hydra_node.datasets.columns import Kind, Role, abbreviate
+from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
 from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError, no_effect
 from hydra_node.datasets.readers import ReadOptions, labels
 from hydra_node.datasets.readers.profile import ColumnProfile
@@ -128,6 +128,24 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
     if not label and (options.label_kind or width <= _NARROW_TABLE):
         return _one(names, POSSIBLE_LABELS, "--label")
     return label
+
+
+def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alone: bool) -> str:
+    """Return a table's name for `column`. If it is `alone` in its role, the table may call it anything."""
+    given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
+    if given or column.name in profiles:
+        return given or column.name
+    similar = [name for name in profiles if name.casefold() == column.name.casefold()]
+    if similar:
+        return similar[0]
+    if column.role == "label":
+        return find_label(profiles, options)
+    if not alone or column.kind in ("number", "category"):
+        return ""
+    kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
+    assigned = assign(profiles, options, declared=profiles).items()  # by whoever wants `column`
+    found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
+    return found[0] if len(found) == 1 else ""
 
 
 def _source_and_target(profiles: Profiles) -> Roles:

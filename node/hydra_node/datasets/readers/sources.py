@@ -13,7 +13,7 @@ import pyarrow.parquet as pq
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
-from hydra_node.datasets.errors import InvalidDataError, no_effect
+from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
@@ -233,7 +233,7 @@ class Source:
             return paths
         wanted = _split_of(Path(split or "train"), by_name=True)
         if wanted not in found:
-            raise InvalidDataError(
+            raise MissingSplitError(
                 f"{self.name} has no split {split or 'train'!r}", remedy=f"pass --split {' or '.join([*found, 'all'])}"
             )
         self._leave_out([path for path in paths if splits[path] != wanted], f"not in split {wanted!r}; see --split")

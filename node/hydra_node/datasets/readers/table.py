@@ -3,7 +3,7 @@
 import math
 import re
 import time
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import cache, partial
 from itertools import chain
@@ -13,7 +13,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from hydra_node.datasets import dates, personal_data
-from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate
+from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, geotags, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
@@ -149,6 +149,27 @@ class Table:
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
         return columns
 
+    def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
+        """Return the columns of other data, keyed by their names here, instead of inferring them.
+
+        Known categories keep their indices, and further ones follow. Raises InvalidDataError if a column is absent.
+        """
+        matched: dict[str, Column] = {}
+        for column in wanted:
+            alone = len(with_role(wanted, column.role)) == 1
+            name = column_roles.source_name(self.profiles, self.options, column, alone=alone)
+            if name not in self.profiles or name in matched:
+                raise InvalidDataError(
+                    f"{self.name} has no column {name or column.name!r}",
+                    expected=f"the training data's columns {abbreviate([each.name for each in wanted], 20)}",
+                    remedy="add or rename it",
+                )
+            if name != column.name:
+                self.report(f"using column {name!r} as {column.name!r}")
+            matched[name] = column
+        self.screen(matched)  # first, or the categories of skipped rows would be published
+        return {name: self._extended(name, column) for name, column in matched.items()}
+
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
         """Yield the location and values of each row, given the target column for each source column to read."""
         self.screen(columns)
@@ -176,6 +197,17 @@ class Table:
             self.report(f"left out {skipped:,} row(s) without a label")
         if self._located_photos:
             self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
+
+    def _extended(self, name: str, column: Column) -> Column:
+        """Return a column of other data with this source's gaps, further categories and type of array."""
+        if column.kind == "number":
+            return replace(column, missing=self.profiles[name].scalars < self.count)
+        own = self._column(name, column.kind, column.role)
+        if column.kind == "array":
+            return replace(column, dtype=own.dtype, scale=self.options.scale or column.scale)
+        # Where the other data has gaps, it has read "?" and the like as one.
+        further = [each for each in own.names if not (column.missing and each in values.MISSING)]
+        return replace(column, names=tuple(dict.fromkeys([*column.names, *further])), missing=own.missing)
 
     def _observe(self, row: int, where: str, name: str, value: Any) -> None:
         try:

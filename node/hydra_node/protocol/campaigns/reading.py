@@ -226,7 +226,7 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
     matched: dict[str, Column] = {}
     per_role = Counter(column.role for column in columns)
     for column in columns:
-        name = _source_name(table, column, alone=per_role[column.role] == 1)
+        name = column_roles.source_name(table.profiles, table.options, column, alone=per_role[column.role] == 1)
         if name not in table.profiles or name in matched:
             raise InvalidDataError(
                 f"{table.name} has no column {name or column.name!r}",
@@ -259,22 +259,3 @@ def _require_named_columns(options: ReadOptions, matched: dict[str, Column]) -> 
                 f"--{option} has no effect, because the campaign reads only {abbreviate(list(matched), 20)}",
                 remedy=f"remove --{option}, or rename your columns",
             )
-
-
-def _source_name(table: Table, column: Column, *, alone: bool) -> str:
-    """Return the name of `column` in `table`. If it is `alone` in its role, the table may call it anything."""
-    options = table.options
-    given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
-    if given or column.name in table.profiles:
-        return given or column.name
-    similar = [name for name in table.profiles if name.casefold() == column.name.casefold()]
-    if similar:
-        return similar[0]
-    if column.role == "label":
-        return column_roles.find_label(table.profiles, options)
-    if not alone or column.kind in ("number", "category"):
-        return ""
-    kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
-    assigned = column_roles.assign(table.profiles, options, declared=table.profiles).items()  # by the campaign
-    found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
-    return found[0] if len(found) == 1 else ""

@@ -62,7 +62,7 @@ tags: [hydra]
 
 ## Metrics
 {metrics}
-
+{test_results}
 ## Verification
 {coverage}
 
@@ -226,8 +226,10 @@ def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
     return {}
 
 
-def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metrics:
+def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "") -> Metrics:
     """Write the model, metrics.json and a model card into a new folder. Blocking.
+
+    `test_results` is a further section of the card, in Markdown.
 
     Returns:
         The metrics, measured on this machine; empty if the job has no validation split.
@@ -245,7 +247,9 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> Metri
     metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
     data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
     has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
-    card = _model_card(trained, read_recipe(program), data_license, metrics, has_8_bits=has_8_bits)
+    card = _model_card(
+        trained, read_recipe(program), data_license, metrics, has_8_bits=has_8_bits, test_results=test_results
+    )
     (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8", newline="\n")
     (folder / "README.md").write_text(card, encoding="utf-8", newline="\n")
     return metrics
@@ -267,11 +271,11 @@ def _measure(program: Program, parameters: Vector, validation: SampleSource) -> 
 
 
 def describe_metrics(measured: dict[str, float]) -> str:
-    """Return the metrics of one stage in words, such as "validation loss 0.3012, accuracy 91.20%"."""
+    """Return the metrics of one stage in words, such as "validation loss 0.3012, accuracy 91.20% on 250 samples"."""
     text = f"validation loss {measured['loss']:.4f}"
     if "accuracy" in measured:
         text += f", accuracy {measured['accuracy']:.2%}"
-    return text
+    return f"{text} on {pluralize(int(measured['samples']), 'sample')}"
 
 
 def _usage(recipe: Recipe) -> str:
@@ -332,7 +336,13 @@ def describe_coverage(audit_rate: float, certifications: Sequence[Certification]
 
 
 def _model_card(
-    trained: TrainedModel, recipe: Recipe, data_license: str, metrics: Metrics, *, has_8_bits: bool = False
+    trained: TrainedModel,
+    recipe: Recipe,
+    data_license: str,
+    metrics: Metrics,
+    *,
+    has_8_bits: bool = False,
+    test_results: str = "",
 ) -> str:
     spec = trained.spec
     origin = spec.provenance
@@ -355,10 +365,7 @@ def _model_card(
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
-    measured = [
-        f"- {stage} training, on {each['samples']:,} samples: {describe_metrics(each)}"
-        for stage, each in metrics.items()
-    ]
+    measured = [f"- {stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
     if isinstance(recipe, TransformersRecipe):
         measured.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
     return _CARD.format(
@@ -366,6 +373,7 @@ def _model_card(
         job=trained.job_id,
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
         metrics="\n".join(measured).strip() if metrics else "The job had no validation split.",
+        test_results=test_results,
         coverage=describe_coverage(spec.audit_rate, trained.certifications),
         warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),
         usage=_usage(recipe),

@@ -73,8 +73,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
 
     # Turn as many rows as the job will read into samples.
-    task_class: type[Preprocessor] = pkgutil.resolve_name(f"{tasks.__name__}.{task.traits.preprocessor}")
-    preprocessor = task_class(model, folder, data.columns, options, note)
+    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
     with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
         feeds = preprocessor.prepare()
     held_out_rows = validation_size(options, defaults, len(data))
@@ -96,7 +95,16 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
     dtype = base_model.checkpoint_dtype(folder)
-    recipe = TransformersRecipe(task, options.lora or 0, options.head_only, preprocessor.output_scaling, tokens, dtype)
+    recipe = TransformersRecipe(
+        task,
+        options.lora or 0,
+        options.head_only,
+        preprocessor.output_scaling,
+        tokens,
+        dtype,
+        data.used_columns(),
+        options.max_length,
+    )
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
@@ -113,6 +121,12 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: Trainin
         files=files,
         max_lr=0.0 if options.lr else defaults.short_job_lr,
     )
+
+
+def preprocessor_of(task: Task) -> type[Preprocessor]:
+    """Return the class that turns a task's rows into samples."""
+    task_class: type[Preprocessor] = pkgutil.resolve_name(f"{tasks.__name__}.{task.traits.preprocessor}")
+    return task_class
 
 
 def _infer_task(columns: Sequence[Column], config: Any) -> Task:

@@ -8,7 +8,6 @@ from typing import Any
 
 import numpy as np
 import torch
-from msgspec.structs import replace
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
@@ -86,7 +85,7 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
     """
     if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
         raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
-    shape = feature_shape(used_columns(data))
+    shape = feature_shape(data.used_columns())
     if math.prod(shape) > MAX_FEATURES:
         raise InvalidRequestError(f"a row has {math.prod(shape):,} features", expected=f"at most {MAX_FEATURES:,}")
     for column in with_role(data.columns, "input"):
@@ -113,22 +112,12 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
         ],
         schedule=schedule(options, FROM_SCRATCH, len(data), split.held_out, count_trainable(module)),
         provenance={"description": network.value, "dataset": str(data.cid)},
-        recipe=NetworkRecipe(network, used_columns(data)),
+        recipe=NetworkRecipe(network, data.used_columns()),
     )
 
 
-def used_columns(data: sharded.Dataset) -> tuple[Column, ...]:
-    """Return the columns that determine a network's features and classes.
-
-    A crowded column loses its rarest new categories, or one contributor could make the network arbitrarily wide.
-    """
-    limits = data.crowded_columns()
-    used = [column for column in data.columns if column.role != "unused"]
-    return tuple(replace(column, names=column.names[: limits.get(column.name)]) for column in used)
-
-
 def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[EncodedRow]:
-    columns = used_columns(data)
+    columns = data.used_columns()
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):
         indices = range(start, min(start + step, len(data)))

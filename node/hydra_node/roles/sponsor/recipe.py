@@ -1,6 +1,6 @@
 """The sponsor's note on how to turn a job's tensors back into a model.
 
-It is stored in the program folder, where only export reads it. Trainers and validators know no model class.
+It is stored with the program, where only export and evaluation read it. Trainers and validators know no model class.
 """
 
 from enum import StrEnum
@@ -113,6 +113,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     `output_scaling` is the factor and the offset that turn a regression's output into the unit of its labels.
     `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
     `dtype` is that of the base model's checkpoint, and so that of the export.
+    `columns` are those of the source data, and `max_length` is the option with which it was tokenized.
     """
 
     task: Task
@@ -121,6 +122,8 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     output_scaling: tuple[float, float] | None = None
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
     dtype: FloatType = FloatType.FLOAT32
+    columns: tuple[Column, ...] = ()
+    max_length: int | None = None
 
     @property
     def needs_unrounded_copy(self) -> bool:
@@ -158,6 +161,6 @@ def decode_recipe(document: bytes) -> Recipe:
         recipe: Recipe = msgspec.json.decode(document, type=Recipe)
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
         raise UnsupportedModelError(f"the model's {RECIPE_FILE} is invalid: {error}") from error
-    if isinstance(recipe, NetworkRecipe):
+    if isinstance(recipe, NetworkRecipe) or (isinstance(recipe, TransformersRecipe) and recipe.columns):
         check_columns(recipe.columns)
     return recipe

@@ -11,6 +11,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import evaluations
+from hydra_node.roles.sponsor.outcome import records, wording
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
 
@@ -81,7 +82,8 @@ class Exporter:
         filesystem.discard(self._folder)
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
-        metrics = export.write_folder(self._ipfs, trained, files)
+        outcome = records.load_outcome(self._home, str(trained.checkpoint))
+        metrics = export.write_folder(self._ipfs, trained, files, wording.for_card(outcome))
         evaluations.save(self._home, str(trained.checkpoint), metrics)
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):

@@ -20,6 +20,7 @@ from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.web.cache import Loaded
+from hydra_node.web.dashboard import outcome
 from hydra_node.web.dashboard.timeline import SegmentSummary, sample_segments, timeline
 from hydra_node.web.dashboard.view import ChainView
 
@@ -45,7 +46,7 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
     sampled = sample_segments(view, unsettled, ROW_SEGMENTS)
     curves = _curves(view, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
     thinned = {name: _thinned(points) for name, points in curves.items()}
-    return _headline(view, number, spec, head) | {"curves": thinned}
+    return _headline(view, number, spec, head) | {"curves": thinned, "validation_samples": _validated(view, final)}
 
 
 def details(view: ChainView, number: int) -> dict[str, Any]:
@@ -74,6 +75,8 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "trainers": _trainers(view, number, head, audited),
         },
         "model": final.model[:128],
+        "validation_samples": _validated(view, final),
+        "outcome": outcome.describe(view.outcome_of(final.model)),
         "configuration": {
             "rate_wei": str(terms.rate_per_sample),
             "stake_wei": str(terms.stake),
@@ -165,6 +168,11 @@ def _curves(
         points = [(step_of[stage], values.get(name, math.nan)) for stage, values in measured.items()]
         curves[f"validation_{name}"] = [(step, value) for step, value in points if math.isfinite(value)]
     return curves
+
+
+def _validated(view: ChainView, final: SettlementDocument) -> int:
+    """Return on how many samples the held-out metrics were measured."""
+    return int(view.evaluation_of(final.model).get("after", {}).get("samples", 0))
 
 
 def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:

@@ -14,6 +14,8 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import evaluations
+from hydra_node.roles.sponsor.outcome import records
+from hydra_node.roles.sponsor.outcome.results import Outcome
 from hydra_node.web.cache import DocumentCache, Loaded
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -24,6 +26,7 @@ class ChainView:
     """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses.
 
     `evaluation_of` returns the metrics of a model, by its CID, if it was exported on this machine.
+    `outcome_of` likewise returns its results on a test set.
     """
 
     chain_id: int
@@ -35,6 +38,7 @@ class ChainView:
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str]
     evaluation_of: Callable[[str], evaluations.Metrics]
+    outcome_of: Callable[[str], Outcome | None]
 
     def name(self, account: str) -> str:
         """Return an account's local wallet name, or its abbreviated address."""
@@ -77,5 +81,6 @@ class Watcher:
             projection=self._projection,
             load=self._listed.load if overview else self._viewed.load,
             evaluation_of=partial(evaluations.load, self._home),
+            outcome_of=partial(records.load_outcome, self._home),
             wallets={entry.address: entry.name for folder in self._keystores for entry in WalletStore(folder).list()},
         )

@@ -32,7 +32,7 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
             yield session
 
 
-def write_folder(_ipfs: object, _model: object, folder: Path) -> dict[str, object]:
+def write_folder(_ipfs: object, _model: object, folder: Path, _test_results: str) -> dict[str, object]:
     folder.mkdir()
     (folder / "model").write_bytes(b"1")
     return {}

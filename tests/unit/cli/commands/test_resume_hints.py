@@ -55,6 +55,7 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
 
         sponsor = MagicMock(wait_for_committee=wait_for_committee)
         sponsor.client.escrow.job(7).kind = Kind.CAMPAIGN
+        sponsor.client.escrow.job(7).ended_at = 0
         sponsor.client.command = "hydra-node {} --wallet ada".format
         waiting = asyncio.create_task(follow(sponsor, MagicMock(), Output().report, 7, wait=True))
         await reached.wait()

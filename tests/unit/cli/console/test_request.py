@@ -54,3 +54,11 @@ def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
         payment=PaymentOptions(rate="0.10"),
     )
     assert job_key(request, HYDRA_TOKEN) == key(tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--rate=0.1")
+
+
+def test_every_source_counts_but_the_test_set_does_not(tmp_path: Path) -> None:
+    (more := tmp_path / "more.csv").write_text("1")
+    both = key(Path("campaign:1"), f"--data={more}")
+    assert key(Path("campaign:1"), f"--data={more}", "--test=test.csv", "--group-by=sex") == both
+    more.write_text("2")
+    assert len({both, key(Path("campaign:1"), f"--data={more}"), key(Path("campaign:1")), key(more)}) == 4

@@ -14,7 +14,6 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items, table_cells
-from hydra_node.roles.sponsor.networks import used_columns
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 
 TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
@@ -52,7 +51,7 @@ def test_a_flood_of_names_is_exported_in_full_and_does_not_crowd_out_a_real_grou
     data = collected(tmp_path, TABLE, {"b.csv": "a,b,color,label\n" + "".join(f"1,2,{c},cat\n" for c in colors)})
     exporting.export_parquet(data, tmp_path / "out.parquet")
     assert pq.read_table(tmp_path / "out.parquet")["color"].to_pylist() == [*colors[:-1], None]
-    trained_on = used_columns(data)[2].names
+    trained_on = data.used_columns()[2].names
     assert "green" in trained_on and len(trained_on) == 2 + sharded.MAX_NEW_CATEGORIES
     with pytest.raises(InvalidDataError, match="too many categories"):
         exporting.export_npz(data, tmp_path / "out.npz")

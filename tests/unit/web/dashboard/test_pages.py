@@ -60,7 +60,7 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
     }
-    return ChainView(**values | {"evaluation_of": lambda _: {}} | fields)
+    return ChainView(**values | {"evaluation_of": lambda _: {}, "outcome_of": lambda _: None} | fields)
 
 
 @pytest.mark.parametrize(

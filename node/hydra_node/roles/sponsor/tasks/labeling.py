@@ -52,8 +52,13 @@ class TextClassification(TextPreprocessor):
         yield sample
 
     @staticmethod
+    def logits(model: Any, batch: Batch) -> Any:
+        """Return each sample's score for each class, of shape (B, classes)."""
+        return model(**text_inputs(model, batch)).logits
+
+    @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        return classification_loss(model(**text_inputs(model, batch)).logits, batch["label"])
+        return classification_loss(TextClassification.logits(model, batch), batch["label"])
 
 
 class MultiLabel(TextClassification):

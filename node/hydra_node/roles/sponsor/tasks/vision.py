@@ -46,10 +46,13 @@ class ImageClassification(Preprocessor):
         yield {"input": self._pixels(images.decode(required(row, self._input))), "label": self.label(row)}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        return classification_loss(self.logits(model, batch), batch["label"])
+
+    def logits(self, model: Any, batch: Batch) -> Any:
+        """Return each sample's score for each class, of shape (B, classes)."""
         mean = torch.tensor(self._mean).view(-1, 1, 1)
         std = torch.tensor(self._std).view(-1, 1, 1)
-        logits = model(pixel_values=(batch["input"] - mean) / std).logits
-        return classification_loss(logits, batch["label"])
+        return model(pixel_values=(batch["input"] - mean) / std).logits
 
     def _pixels(self, image: Image.Image) -> Any:
         pixels = self.processor(image, do_rescale=False, do_normalize=False)["pixel_values"][0]

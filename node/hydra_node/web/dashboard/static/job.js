@@ -2,6 +2,7 @@
 
 import { at, facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { account, amount, count, named, percent, phase, short, size } from "./format.js";
+import { outcome } from "./outcome.js";
 import { curves, shares, tiles } from "./training.js";
 
 /** Redraw a part of the page only if its data has changed, so that plots and selections survive updates. */
@@ -28,6 +29,7 @@ export function job(page) {
   document.title = `${title} · Hydra`;
   part("summary", page, () => summary(page));
   if (page.kind === "training") {
+    part("outcome", [page.model, page.outcome], () => page.model && outcome(page));
     part("curves", page.curves, () => curves(page));
     part("shares", [page.timeline, page.segments], () => shares(page));
     part("model", [page.model, page.export], () => page.model && model(page));
@@ -82,6 +84,7 @@ function model({ number, model: cid, export: status }) {
   const measured = Object.entries(status.metrics ?? {});
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
+    ["Samples", ([, each]) => count(each.samples), "number"],
     ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
   ];
   if (measured.every(([, each]) => Number.isFinite(each.accuracy)))

@@ -23,9 +23,9 @@ function status(job) {
   return [phase(job), endAt && note(until(endAt), " left"), stalledAt && note("stalled")];
 }
 
-function validation({ curves }) {
+function validation({ curves, validation_samples: samples }) {
   const metric = validationMetric(curves);
-  return metric && [h("strong", {}, metric.latest), note(metric.name)];
+  return metric && [h("strong", {}, metric.latest), note(`${metric.name} on ${count(samples)} samples`)];
 }
 
 const JOB_COLUMNS = [

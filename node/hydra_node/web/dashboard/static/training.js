@@ -11,18 +11,15 @@ export const progressBar = (value, max, label) => h("progress", { value, max, "a
 
 /** Return the figure by which a job is judged: its accuracy if it has one, or else its loss. Null before the first. */
 export function validationMetric(curves) {
-  const describe = (name, points, format) => {
-    const [step, value] = points.at(-1);
-    return { name, step, latest: format(value) };
-  };
+  const describe = (name, points, format) => ({ name, latest: format(points.at(-1)[1]) });
   if (curves.validation_accuracy.length) return describe("accuracy", curves.validation_accuracy, percent);
   if (curves.validation_loss.length) return describe("loss", curves.validation_loss, short);
   return null;
 }
 
-function metricTile({ curves, configuration: { spec } }) {
+function metricTile({ curves, validation_samples: samples, configuration: { spec } }) {
   const metric = validationMetric(curves);
-  if (metric) return tile(`Validation ${metric.name}`, metric.latest, `at step ${count(metric.step)}`);
+  if (metric) return tile(`Validation ${metric.name}`, metric.latest, `on ${count(samples)} samples`);
   return tile(
     "Validation",
     "–",

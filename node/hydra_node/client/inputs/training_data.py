@@ -1,0 +1,58 @@
+"""Turn the sources that a job names into its one dataset."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+
+from hydra_node.datasets import combining, importing, sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.errors import InvalidOptionError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+
+
+def gather(
+    ipfs: IpfsClient,
+    sources: Mapping[str, str],
+    options: ReadOptions,
+    *,
+    license_name: str,
+    report: Report,
+    on_stored: Callable[[Cid], None],
+) -> Cid:
+    """Import the files among the sources, and combine all of them. Blocking; raises InvalidDataError.
+
+    Args:
+        ipfs: The sponsor's node.
+        sources: What `names.resolve` has returned for each name.
+        options: How to read files.
+        license_name: The license of the files.
+        report: Receives what was read, matched and left out.
+        on_stored: Receives each dataset that this pins.
+    """
+    # Datasets come first, because their columns are settled, whereas a file can be read to fit them.
+    cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
+    parts = {name: importing.open_readable(ipfs, cid) for name, cid in cids.items() if cid}
+    for name in [each for each in sources if each not in parts]:
+        like = next((first.used_columns() for first in parts.values()), ())
+        reading = _without_drop(options, like) if like else options
+        cid = importing.create(ipfs, sources[name], reading, license_name=license_name, report=report, like=like)
+        on_stored(cid)
+        parts[name] = sharded.open_dataset(ipfs, cid)
+    if len(parts) == 1:
+        [only] = parts.values()
+        return only.cid
+    combined = combining.combine(ipfs, parts, report, standardize=options.scale is None)
+    on_stored(combined)
+    return combined
+
+
+def _without_drop(options: ReadOptions, like: tuple[Column, ...]) -> ReadOptions:
+    """Only the first source's columns are read from the others, which need not have the dropped ones."""
+    for column in like:
+        if column.name in options.drop:
+            raise InvalidOptionError(
+                f"--drop cannot remove {column.name!r} from a campaign's data or a dataset",
+                remedy="first make a copy without it: hydra-node dataset create SOURCE --drop COLUMN",
+            )
+    return replace(options, drop=())

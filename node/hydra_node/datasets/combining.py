@@ -1,0 +1,193 @@
+"""Join several datasets into one, matching their columns and classes by name."""
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain, compress
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.readers import Report
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+
+
+@dataclass(frozen=True)
+class _Part:
+    """A source, with its own description of each of the combined `columns`."""
+
+    name: str
+    data: sharded.Dataset
+    columns: Sequence[Column]
+
+    def rows(self, combined: Sequence[Column]) -> Iterator[Row]:
+        """Yield the rows under the names and class numbers of the `combined` columns."""
+        matches = [(own, new, _renumbering(own, new)) for own, new in zip(self.columns, combined, strict=True)]
+        for row in self.data:
+            yield {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
+
+
+def combine(
+    ipfs: IpfsClient, sources: Mapping[str, sharded.Dataset], report: Report, *, standardize: bool = True
+) -> Cid:
+    """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
+
+    A row that several sources have counts once. Copies within one source stay, because a table may rightly have them.
+
+    Args:
+        ipfs: The node that stores the dataset.
+        sources: The datasets, by the names under which the user knows them.
+        report: Receives what each source adds.
+        standardize: Whether to measure the mean and scale of numbers again, instead of keeping the first source's.
+
+    Raises:
+        InvalidDataError: A source lacks a column, or has another kind of value in it.
+    """
+    wanted = next(iter(sources.values())).used_columns()
+    parts = [_Part(name, data, _match(name, data.used_columns(), wanted, report)) for name, data in sources.items()]
+    columns = [_merge(versions) for versions in zip(*(part.columns for part in parts), strict=True)]
+    selections = list(_select_new_rows(parts, columns))
+    for part, is_new in zip(parts, selections, strict=True):
+        report(_describe(part, sum(is_new), wanted))
+
+    def rows() -> Iterator[Row]:
+        for part, is_new in zip(parts, selections, strict=True):
+            yield from compress(part.rows(columns), is_new)
+
+    stored = _standardized(columns, rows()) if standardize else columns
+    licenses = dict.fromkeys(data.license_name for data in sources.values())
+    license_name = " AND ".join(f"({each})" if " OR " in each else each for each in licenses)
+    return sharded.write(ipfs, stored, rows(), license_name=license_name)
+
+
+def _match(source: str, present: Sequence[Column], wanted: Sequence[Column], report: Report) -> list[Column]:
+    matched = []
+    for column in wanted:
+        found = _counterpart(column, with_role(present, column.role), is_alone=len(with_role(wanted, column.role)) == 1)
+        if found is None:
+            raise InvalidDataError(
+                f"{source} has no {column.role} column {column.name!r}",
+                expected=f"the columns of the other data: {abbreviate([each.name for each in wanted], 20)}",
+                remedy="name the source with the fewest columns first",
+            )
+        if _form(found) != _form(column):
+            raise InvalidDataError(
+                f"column {found.name!r} of {source} holds {_form(found)}",
+                expected=f"{_form(column)}, as in the other data",
+                remedy="convert it, or leave this source out",
+            )
+        if found.name != column.name:
+            report(f"{source}: using column {found.name!r} as {column.name!r}")
+        matched.append(found)
+    extra = [each.name for each in present if each not in matched]
+    if extra:
+        report(f"{source}: left out columns that the other data lacks: {abbreviate(extra)}")
+    return matched
+
+
+def _counterpart(column: Column, candidates: Sequence[Column], *, is_alone: bool) -> Column | None:
+    """Find a column by its name. The only label, text or image may be called anything."""
+    is_cell = column.role == "input" and column.kind in ("number", "category")
+    if is_alone and len(candidates) == 1 and not is_cell:
+        return candidates[0]
+    return next((each for each in candidates if each.name == column.name), None)
+
+
+def _form(column: Column) -> str:
+    """Describe what must be equal in all sources."""
+    if column.kind == "array":
+        return f"arrays of shape {list(column.shape)} with --scale {column.scale:g}"
+    return "dates" if column.date else f"values of the kind {column.kind}"
+
+
+def _merge(versions: Sequence[Column]) -> Column:
+    """Return a column that can hold the values of all its versions."""
+    first = versions[0]
+    shapes = [each.shape for each in versions]
+    shape = max(shapes)
+    if first.kind == "image":
+        # At a larger size, a network could tell the sources apart by their blur.
+        shape = min((each[:2] for each in shapes), key=math.prod) + max(each[2:] for each in shapes)
+    return replace(
+        first,
+        names=tuple(dict.fromkeys(chain.from_iterable(each.names for each in versions))),
+        shape=shape,
+        dtype=first.dtype if all(each.dtype == first.dtype for each in versions) else "float32",
+        missing=any(each.missing for each in versions),
+    )
+
+
+def _renumbering(own: Column, new: Column) -> dict[int, int]:
+    numbers = {name: number for number, name in enumerate(new.names)}
+    return {number: numbers[name] for number, name in enumerate(own.names)}
+
+
+def _renumbered(column: Column, numbers: Mapping[int, int], value: Any) -> Any:
+    if value is None:
+        return None
+    match column.kind:
+        case "category":
+            return numbers.get(value)  # the rarest names of a crowded column become gaps
+        case "categories":
+            return sorted(numbers[each] for each in value)
+        case "tags":
+            return [numbers[each] for each in value]
+    return value
+
+
+def _select_new_rows(parts: Sequence[_Part], columns: Sequence[Column]) -> Iterator[list[bool]]:
+    """Yield, for each part, which of its rows the earlier parts do not account for."""
+    # A photo equals a campaign's copy of it only at that campaign's size, so each source's size is tried.
+    views = list({tuple(map(_at_own_size, columns, part.columns)) for part in parts})
+    earlier = Counter[tuple[int, bytes]]()
+    for part in parts:
+        own = Counter[tuple[int, bytes]]()
+        is_new = []
+        for row in part.rows(columns):
+            keys = list(enumerate(row_key(view, row) for view in views))
+            own.update(keys)
+            is_new.append(all(own[key] > earlier[key] for key in keys))
+        earlier |= own
+        yield is_new
+
+
+def _at_own_size(combined: Column, own: Column) -> Column:
+    return replace(combined, shape=own.shape) if own.kind == "image" else combined
+
+
+def _describe(part: _Part, added: int, first: Sequence[Column]) -> str:
+    text = f"{part.name}: {added:,} row(s)"
+    if added < len(part.data):
+        text += f", without {len(part.data) - added:,} that another source has too"
+    for own, known in zip(with_role(part.columns, "label"), with_role(first, "label"), strict=True):
+        new = sorted(set(own.names).difference(known.names))
+        if new:
+            text += f"; further classes: {abbreviate(new)}"
+    return text
+
+
+def _standardized(columns: Sequence[Column], rows: Iterator[Row]) -> Sequence[Column]:
+    """Give each column of numbers the mean and the standard deviation of `rows`, by Welford's algorithm."""
+    numbers = [column for column in columns if column.kind == "number"]
+    if not numbers:
+        return columns
+    counts, means, squares = np.zeros((3, len(numbers)))
+    for row in rows:
+        values = np.array([row[column.name] for column in numbers], np.float64)
+        counts += ~np.isnan(values)
+        deltas = np.nan_to_num(values - means)
+        means += deltas / np.maximum(counts, 1)
+        squares += deltas * np.nan_to_num(values - means)
+    scales = np.sqrt(squares / np.maximum(counts, 1))
+    measured = {
+        column.name: replace(column, mean=float(mean), scale=float(scale) or 1.0)
+        for column, mean, scale in zip(numbers, means, scales, strict=True)
+    }
+    return [measured.get(column.name, column) for column in columns]

@@ -1,0 +1,142 @@
+// A model's results on the sponsor's test set: by class and group, against an earlier job, and as a confusion matrix.
+
+import { h, nothing, panel, tile } from "./dom.js";
+import { count, short } from "./format.js";
+
+const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
+const ARROWS = { better: "▲", worse: "▼" };
+const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1 };
+const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
+
+const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
+const figure = (metric, value) => (metric === "accuracy" ? `${points(value)}%` : short(value));
+const interval = (metric, { low, high }) =>
+  low === null ? "no interval" : `${figure(metric, low)} to ${figure(metric, high)}`;
+
+/** Create the section of a finished job's page. */
+export function outcome({ number, outcome: results }) {
+  if (!results) {
+    const command = h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`);
+    return panel("Results by group", nothing(["To see whom this model serves worst, run ", command]));
+  }
+  return panel(
+    "Results by group",
+    nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
+    h("dl", { class: "numbers" }, tiles(results)),
+    results.warnings.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
+    slices(results),
+    h("div", { class: "closing" }, results.confusion && confusion(results.confusion), nextCampaign(results)),
+  );
+}
+
+function legend({ baseline }) {
+  const bars = "Bars are 95% intervals";
+  return baseline ? `${bars}, and rings mark job ${baseline} on the same rows.` : `${bars}.`;
+}
+
+function tiles({ metric, overall, worst, baseline, verdicts }) {
+  const scored = (name, { score, rows }) =>
+    tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(rows)} rows`);
+  const changes = `${count(verdicts.better ?? 0)} classes and groups better, ${count(verdicts.worse ?? 0)} worse`;
+  return [
+    scored(`Test ${metric}`, overall),
+    worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst),
+    baseline && tile(`Compared with job ${baseline}`, change(metric, overall.change), changes),
+  ];
+}
+
+function change(metric, { difference, verdict }) {
+  const size = metric === "accuracy" ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
+  const sign = difference < 0 ? "−" : "+";
+  const judged = h("small", {}, ARROWS[verdict], " ", verdict);
+  return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size} `, judged);
+}
+
+function slices(results) {
+  const { metric, baseline, sections } = results;
+  const ends = sections
+    .flatMap((section) => section.slices)
+    .map(({ score, change }) => Math.max(score.high ?? score.value, change?.baseline.value ?? 0));
+  const axisEnd = metric === "accuracy" ? 1 : Math.max(Number.MIN_VALUE, ...ends);
+  const titles = ["Rows", metric, "95% interval", ...(baseline ? [`Job ${baseline}`, "Change"] : [])];
+  return sections.map(({ kind, slices: rows, omitted }) => {
+    const heads = [HEADINGS[kind], ...titles].map((title) => h("th", { scope: "col" }, title));
+    const body = rows.map((slice) => sliceRow(results, slice, axisEnd));
+    return [
+      h(
+        "table",
+        { class: "slices", "aria-label": `Results by ${kind}` },
+        h("thead", {}, h("tr", {}, heads)),
+        h("tbody", {}, body),
+      ),
+      omitted > 0 && nothing(`and ${count(omitted)} more, which job evaluate --json lists`),
+    ];
+  });
+}
+
+function sliceRow({ metric, baseline, worst, min_rows: minRows }, slice, axisEnd) {
+  const tag = (text, kind) => [" ", h("span", { class: `tag ${kind}` }, text)];
+  const tags = [slice.name === worst?.name && tag("worst", "worst"), slice.rows < minRows && tag("few rows", "few")];
+  return h(
+    "tr",
+    {},
+    h("th", { scope: "row" }, h("bdi", {}, slice.name), tags),
+    h("td", { class: "rows" }, count(slice.rows)),
+    h("td", { class: "score" }, figure(metric, slice.score.value)),
+    h("td", { class: "interval" }, h("div", {}, bar(slice, axisEnd), h("span", {}, interval(metric, slice.score)))),
+    slice.change && [
+      h("td", { class: "before", "data-label": `job ${baseline}: ` }, figure(metric, slice.change.baseline.value)),
+      h("td", { class: "difference" }, change(metric, slice.change)),
+    ],
+  );
+}
+
+function bar({ score, change }, axisEnd) {
+  const mark = (kind, from, to) => {
+    // The page's security policy allows no style attribute.
+    const element = h("i", { class: kind });
+    element.style.left = `${(100 * from) / axisEnd}%`;
+    if (to !== undefined) element.style.width = `${(100 * (to - from)) / axisEnd}%`;
+    return element;
+  };
+  return h(
+    "div",
+    { class: "bar", "aria-hidden": "true" },
+    score.low !== null && mark("range", score.low, score.high),
+    change && mark("ring", change.baseline.value),
+    mark("dot", score.value),
+  );
+}
+
+function confusion({ classes, counts }) {
+  const head = (scope, name) => h("th", { scope, title: name }, h("bdi", {}, name));
+  const rows = counts.map((row, actual) => {
+    const total = row.reduce((sum, each) => sum + each, 0);
+    const cells = row.map((rows, predicted) => {
+      const cell = h("td", { class: actual === predicted ? "right" : "wrong" }, count(rows));
+      cell.style.setProperty("--shade", `${MAX_SHADE_PERCENT * Math.sqrt(rows / Math.max(1, total))}%`);
+      return cell;
+    });
+    return h("tr", {}, head("row", classes[actual]), cells);
+  });
+  const heads = h(
+    "tr",
+    {},
+    h("td"),
+    classes.map((name) => head("col", name)),
+  );
+  const matrix = h("table", { "aria-label": "Confusion matrix" }, h("tbody", {}, heads, rows));
+  return h(
+    "div",
+    {},
+    h("h3", {}, "Confusion matrix"),
+    nothing("Each row is a true class, and each column a prediction."),
+    h("div", { class: "confusion", tabindex: 0 }, matrix),
+  );
+}
+
+function nextCampaign({ campaign_options: options }) {
+  if (!options) return null;
+  const advice = nothing(["To buy what the model is weakest at, pass this to ", h("code", {}, "campaign create"), ":"]);
+  return h("div", {}, h("h3", {}, "Next campaign"), advice, h("code", { class: "options" }, options));
+}

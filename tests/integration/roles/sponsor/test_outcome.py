@@ -1,0 +1,177 @@
+"""Trained models of every kind are measured on a test set, without a chain."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from hydra_node import Client, Config, classify
+from hydra_node.client.inputs import evaluation
+from hydra_node.compute.engine.baseline import train_single
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
+from hydra_node.datasets import importing
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import HydraError
+from hydra_node.events import Notice
+from hydra_node.protocol.jobs.inputs import open_program, open_samples
+from hydra_node.roles.sponsor import export, planner
+from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.outcome import wording
+from hydra_node.roles.sponsor.outcome.measuring import measure
+from hydra_node.roles.sponsor.outcome.records import Holdout
+from hydra_node.roles.sponsor.recipe import Task
+from tests.integration.roles.sponsor.test_tasks import ROWS, T5_TOKENS
+from tests.support.ipfs.datasets import picture, write_files
+from tests.support.pipelines import predict
+from tests.support.training.pretrained import save_model
+
+SIZES = {"ant": -5, "cat": 0, "dog": 5}
+
+
+@pytest.fixture(autouse=True)
+def _in_a_temporary_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(export, "call_once", lambda call, _limits: call())  # a sandbox would import transformers again
+
+
+def write(name, rows) -> str:
+    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).write_text(json.dumps(rows))
+    return name
+
+
+def animals(*names, offset=0.0):
+    return [{"size": SIZES[name] + n / 20 + offset, "label": name} for name in names for n in range(20)]
+
+
+def store(ipfs, source):
+    return importing.create(ipfs, source, ReadOptions(keep_unused=False), license_name="none", report=print)
+
+
+def train(ipfs, model, source, job=1, steps=60):
+    """Return the model, and its loss on its own data in exact arithmetic."""
+    if model not in ("mlp", "cnn"):
+        model = str(save_model(model, Path(model), **(T5_TOKENS if model == "t5" else {})))
+    options = TrainingOptions(steps=steps, batch=8, lr=0.02, validation_split=0)
+    spec = planner.store(ipfs, planner.draft(ipfs, model, store(ipfs, source), options, print), options)
+    program = open_program(ipfs, spec)
+    samples = open_samples(ipfs, program)
+    parameters = train_single(program, *samples.split(spec)).parameters
+    checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
+    return export.TrainedModel(job, spec, checkpoint), evaluate(program, parameters, samples).loss
+
+
+def check(ipfs, data, test, *group_by) -> list[str]:
+    """Return the warnings that precede the payment."""
+    events = []
+    session = Client(Config(home=Path("home"))).session
+    holdout = Holdout(test, group_by, ReadOptions())
+    evaluation.check(session, ipfs, holdout, dataset=store(ipfs, data), sources=[data], report=events.append)
+    return [each.message for each in events if isinstance(each, Notice)]
+
+
+def scores(outcome):
+    return {each.name: (each.rows, each.score.value) for each in outcome.slices}
+
+
+@pytest.mark.parametrize(
+    ("rows", "group_by", "reason"),
+    [
+        ([{"length": 1, "label": "cat"}], [], "has no column 'size'"),
+        ([{"size": 1}], [], "has no column 'label'"),
+        ([*animals("cat"), {"size": "big", "label": "cat"}], [], "row 21, column 'size'"),
+        ([{"size": 1, "label": "CAT"}], [], "only classes that training lacks"),
+        (animals("cat"), ["home"], "no column 'home' to group by"),
+    ],
+)
+def test_an_unusable_test_set_is_refused_before_paying(ipfs, rows, group_by, reason):
+    with pytest.raises(HydraError, match=reason):
+        check(ipfs, write("data.json", animals("cat", "dog")), write("held.json", rows), *group_by)
+
+
+def test_rows_that_would_be_trained_on_are_noticed(ipfs):
+    write("data/a.json", animals("cat", "dog"))
+    unseen = animals("cat", offset=0.01)
+    [warning] = check(ipfs, "data", write("held.json", unseen + animals("dog")[:3]))
+    assert "3 of the 23 test rows also occur" in warning
+    with pytest.raises(HydraError, match="becomes public"):
+        check(ipfs, "data", write("data/held.json", unseen))
+
+    write("splits/train.json", animals("cat", "dog"))
+    write("splits/test.json", unseen)
+    assert check(ipfs, "splits", "splits") == []
+
+
+@pytest.mark.slow
+def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
+    first, _ = train(ipfs, "mlp", write("few.json", animals("cat", "dog")))
+    second, _ = train(ipfs, "mlp", write("all.json", animals(*SIZES)), job=2)
+    rows = [row | {"home": ("farm", "town")[n % 2]} for n, row in enumerate(animals(*SIZES, offset=0.01))]
+    before, after = measure(ipfs, [first, second], Holdout(write("held.json", rows), ("home",), ReadOptions()), print)
+
+    assert scores(before)["label=ant"] == (20, 0) and scores(before)["home=farm, label=dog"] == (10, 1)
+    assert before.confusion.counts == [[0, 20, 0], [0, 20, 0], [0, 0, 20]]
+    assert (before.worst.name, before.want, after.want) == ("label=ant", "label=ant", "")
+    verdicts = {each.name: each.change.verdict for each in after.slices}
+    assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
+    assert "better: label=ant;" in wording.for_terminal(after)
+
+    export.write_folder(ipfs, second, Path("out"), wording.for_card(after))
+    assert classify("out", rows) == [row["label"] for row in rows]
+    assert "| label=ant | 20 | 100.0% | 83.9% to 100.0% | 0.0% |" in Path("out/README.md").read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", ["cnn", "vit"])
+def test_photos_are_grouped_by_their_metadata(ipfs, tmp_path, model):
+    write_files(tmp_path, {f"photos/{color}/{n}.png": picture(color) for color in ("red", "blue") for n in range(4)})
+    write_files(tmp_path, {"held/1.png": picture("red"), "held/2.png": picture("mediumblue")})
+    Path("held/metadata.csv").write_text("file_name,label,camera\n1.png,red,new\n2.png,blue,new\n2.png,red,old\n")
+    trained, _ = train(ipfs, model, "photos", steps=20)
+    [outcome] = measure(ipfs, [trained], Holdout("held", ("camera",), ReadOptions()), print)
+    assert (scores(outcome)["camera=new"], scores(outcome)["camera=old"]) == ((2, 1), (1, 0))
+    assert "1 of the 3 test rows also occur" in outcome.warnings[0]
+
+
+@pytest.mark.slow
+def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
+    taught = [{"text": word, "label": word} for word in ("good", "bad")] * 10
+    trained, _ = train(ipfs, "bert", write("data.json", taught))
+    rows = [row | {"dialect": "plain"} for row in taught] + [{"text": "bad", "label": "good", "dialect": "slang"}] * 10
+    rows += [{"text": "film", "label": "neutral"}, {"text": "", "label": "good"}]
+    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
+    found = [scores(outcome)[f"dialect={name}"] for name in ("plain", "slang", "(missing)")]
+    assert found == [(20, 1), (10, 0), (1, 0)]
+    assert outcome.want == "label=good" and "--want cannot check dialect=slang" in outcome.warnings[-1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("task", "unknown"), [(Task.MULTI_LABEL, "bad,film"), (Task.TOKEN_CLASSIFICATION, ["O", "B-X"])]
+)
+def test_a_row_is_right_only_if_all_its_labels_are(ipfs, task, unknown):
+    taught = ROWS[task]
+    _, label = taught[0]
+    trained, loss = train(ipfs, "bert", write("data.json", taught * 20), steps=150)
+    assert loss < 0.1
+    rows = [*taught, taught[0] | {label: taught[1][label]}, taught[0] | {label: unknown}]
+    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), (), ReadOptions()), print)
+    assert outcome.overall.score.value == len(taught) / len(rows)
+
+
+@pytest.mark.slow
+def test_a_regression_has_its_error_in_the_unit_of_the_label(ipfs):
+    trained, _ = train(ipfs, "bert", write("data.json", ROWS[Task.REGRESSION] * 10), steps=5)
+    holdout = Holdout(write("held.json", [{"text": "bad", "score": 2000}]), (), ReadOptions())
+    [outcome] = measure(ipfs, [trained], holdout, print)
+    export.write_folder(ipfs, trained, Path("out"))
+    [given] = predict(Task.REGRESSION, Path("out"), ["bad"])
+    assert outcome.overall.score.value == pytest.approx(2000 - float(given), abs=1)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("model", ["llama", "t5"])
+def test_a_generator_has_the_loss_that_training_measures(ipfs, model):
+    trained, loss = train(ipfs, model, write("data.json", ROWS[Task.SEQ2SEQ][:1] * 8), steps=3)
+    [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()), print)
+    assert outcome.overall.score.value == pytest.approx(loss, rel=0.02)

@@ -1,0 +1,109 @@
+"""Several sources become one dataset, in which nothing is lost, doubled or relabeled."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node.client.inputs.training_data import gather
+from hydra_node.datasets import campaign_manifest, images, importing, items, sealing, sharded
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from tests.support.ipfs.datasets import Memory, entry_of
+
+
+@pytest.fixture
+def ipfs(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("first.csv").write_text("size,color,pet\n0.1,red,dog\n0.1,red,dog\n0.7,tan,cat\n")
+    Path("second.csv").write_text("pet,note,color,size\nant,x,blue,9.3\ndog,x,red,0.1\ndog,x,tan,0.7\n")
+    return Memory()
+
+
+def campaign_of(ipfs, source, *, sealed=False, image_size=None, **options) -> str:
+    with open_table(source, ReadOptions(**options), print) as table:
+        schema = ItemSchema.from_dict(infer_schema(table, image_size=image_size))
+        found = to_items(table, schema)
+    payload = sealing.seal(schema, found, sealing.Keys.new()) if sealed else items.pack(schema, found)
+    entries = (entry_of(ipfs.add(payload), 1, tuple(range(len(found)))),)
+    manifest = campaign_manifest.Manifest(
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="MIT", rule="all", entries=entries
+    )
+    return str(campaign_manifest.save(ipfs, manifest))
+
+
+def combined(ipfs, *sources, **options):
+    reading = ReadOptions(keep_unused=False, **options)
+    cid = gather(ipfs, {each: each for each in sources}, reading, license_name="CC0", report=print, on_stored=id)
+    return sharded.open_dataset(ipfs, cid)
+
+
+def spelled(data, name):
+    [column] = [each for each in data.columns if each.name == name]
+    return [column.names[row[name]] for row in data]
+
+
+@pytest.mark.parametrize("campaigns", [0, 1, 2])
+def test_names_are_matched_and_shared_rows_count_once(ipfs, capsys, campaigns):
+    files = ["first.csv", "second.csv"]
+    sources = [campaign_of(ipfs, each, label="pet") for each in files[:campaigns]] + files[campaigns:]
+    data = combined(ipfs, *sources, label="pet")
+    assert spelled(data, "pet") == ["dog", "dog", "cat", "ant", "dog"]
+    assert spelled(data, "color") == ["red", "red", "tan", "blue", "tan"]
+    sizes = [0.1, 0.1, 0.7, 9.3, 0.7]
+    assert (data.columns[0].mean, data.columns[0].scale) == pytest.approx((np.mean(sizes), np.std(sizes)))
+    assert "2 row(s), without 1 that another source has too; further classes: ant" in capsys.readouterr().out
+
+
+def test_photos_are_recognized_in_a_campaign_that_resized_them(ipfs):
+    random = np.random.default_rng(0)
+
+    def add_photo(name):
+        Path("photos", name).mkdir(parents=True)
+        Path("photos", name, "1.png").write_bytes(images.encode(random.integers(256, size=(30, 40, 3), dtype="u1")))
+
+    add_photo("cat")
+    add_photo("dog")
+    campaign = campaign_of(ipfs, "photos", image_size=8)
+    add_photo("ant")
+    for photos in ("photos", str(combined(ipfs, "photos").cid)):
+        data = combined(ipfs, photos, campaign)
+        assert sorted(spelled(data, "label")) == ["ant", "cat", "dog"]
+        assert set(data.license_name.split(" AND ")) == {"CC0", "MIT"}
+
+
+def test_sources_that_do_not_fit_are_named(ipfs):
+    Path("words.csv").write_text("size,color,pet\nbig,red,dog\nsmall,red,cat\n")
+    first, second, words = (campaign_of(ipfs, f"{name}.csv", label="pet") for name in ("first", "second", "words"))
+    with pytest.raises(HydraError, match=r"first\.csv has no column 'note'"):
+        combined(ipfs, second, "first.csv")
+    with pytest.raises(HydraError, match="has no input column 'note'"):
+        combined(ipfs, second, first)
+    with pytest.raises(HydraError, match=r"'size' of \w+ holds values of the kind category"):
+        combined(ipfs, first, words)
+    with pytest.raises(HydraError, match="--drop cannot remove 'color'"):
+        combined(ipfs, first, "second.csv", drop=("color",))
+
+
+def test_a_campaign_is_read_again_with_its_own_label(ipfs):
+    with importing.scan(ipfs, campaign_of(ipfs, "first.csv", label="pet"), ReadOptions(), print) as table:
+        assert ItemSchema.from_dict(infer_schema(table)).class_names == ("cat", "dog")
+
+
+def test_personal_data_in_a_further_file_is_stopped_or_left_out(ipfs):
+    Path("more.csv").write_text("size,color,pet\n2,ada.king@gmail.com,dog\n3,blue,cat\n")
+    with pytest.raises(HydraError, match="personal data"):
+        combined(ipfs, "first.csv", "more.csv", label="pet")
+    data = combined(ipfs, "first.csv", "more.csv", label="pet", personal_data="skip")
+    assert data.columns[1].names == ("red", "tan", "blue")
+
+
+def test_sealed_data_is_not_published_along_the_way(ipfs):
+    sealed = campaign_of(ipfs, "first.csv", label="pet", sealed=True)
+    with pytest.raises(HydraError, match="dataset open"):
+        combined(ipfs, sealed, "second.csv")
+    with pytest.raises(HydraError, match="dataset open"):
+        importing.create(ipfs, sealed, ReadOptions(), license_name="", report=print)

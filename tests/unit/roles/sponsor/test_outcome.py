@@ -1,0 +1,95 @@
+"""Groups, intervals and verdicts are right, and what is suggested can be asked for."""
+
+import numpy as np
+import pytest
+
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.roles.sponsor.outcome import groups, records, statistics, wanted, wording
+from hydra_node.roles.sponsor.outcome.holdout import HoldoutRows
+from hydra_node.roles.sponsor.outcome.results import Metric, Outcome, Verdict
+
+
+def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):
+    parts = groups.divide(range(len(names)), groups.by_name("label", names), [])
+    return statistics.summarize(metric, parts, np.array(scores, float), baseline and np.array(baseline, float))
+
+
+@pytest.mark.parametrize(
+    ("cells", "expected"),
+    [
+        (np.arange(20, 61) + 0.123, {"x<=30", "x>30, x<=40", "x>40, x<=50", "x>50"}),
+        ([0] * 100 + [*range(20)], {"x<=0", "x>0"}),
+        ([12] * 100 + [*range(12)], {"x<=3", "x>3, x<=6", "x>6, x<=9", "x>9"}),
+        ([1, 1.0, 2, None], {"x=1", "x=2", "x=(missing)"}),
+    ],
+)
+def test_numbers_fall_into_a_few_round_ranges(cells, expected):
+    found = groups.by_column(Column("x", "number"), cells)
+    assert {", ".join(map(str, group)) for group in found} == expected
+
+
+def test_eleven_rows_give_a_wide_interval():
+    score = summarize("a" * 11, [1] * 10 + [0])[0].score
+    assert (score.value, score.low, score.high) == pytest.approx((0.909, 0.623, 0.984), abs=1e-3)
+
+
+@pytest.mark.parametrize("metric", [Metric.ACCURACY, Metric.ERROR])
+def test_a_gain_and_a_loss_are_found_behind_an_unchanged_total(metric):
+    # The two intervals of 50% and 60% overlap, so only a paired test can tell them apart.
+    before, after = ([row < right for right in rights for row in range(100)] for rights in ((50, 60, 50), (60, 50, 52)))
+    slices = summarize("a" * 100 + "b" * 100 + "c" * 100, after, before, metric)
+    rise, fall = [Verdict.BETTER, Verdict.WORSE][:: 1 if metric is Metric.ACCURACY else -1]
+    assert [each.change.verdict for each in slices] == [Verdict.WITHIN_CHANCE, rise, fall, Verdict.WITHIN_CHANCE]
+
+
+def test_one_lucky_class_among_many_is_chance():
+    assert summarize("a" * 6, [1] * 6, [0] * 6)[1].change.verdict is Verdict.BETTER
+    assert summarize("a" * 6 + "bcdefg", [1] * 12, [0] * 6 + [1] * 6)[1].change.verdict is Verdict.WITHIN_CHANCE
+
+
+def test_a_large_confusion_matrix_keeps_the_mistakes_and_every_row():
+    names = [f"class {number}" for number in range(40)]
+    found = statistics.confusion([*names, "wolf"], [*names, "zebra"])
+    assert np.shape(found.counts) == (21, 21) and np.sum(found.counts) == 41
+    assert found.counts[found.classes.index("wolf")][found.classes.index("zebra")] == 1
+
+
+@pytest.mark.parametrize(
+    "dose", [lambda n: n / 10, lambda n: f"2024-03-{n // 2 + 1} 1{n % 2}:30"], ids=["number", "date"]
+)
+def test_every_suggested_want_selects_exactly_its_rows_in_a_campaign(tmp_path, dose):
+    homes = ['"Bonaire, Saba"', "a: b", '"the ""Bay"""']
+    lines = [f"{dose(n)},{homes[n % 3]},{('<=50K', '>50K')[n % 2]}" for n in range(40)]
+    (tmp_path / "rows.csv").write_text("\n".join(["dose,home town,label", *lines]))
+    with open_table(tmp_path / "rows.csv", ReadOptions(), print) as table:
+        schema = ItemSchema.from_dict(infer_schema(table))
+        found = to_items(table, schema)
+        rows = HoldoutRows.read(table, list(table.infer_columns(keep_unused=False).values()))
+        _, *parts = groups.divide(
+            range(40), groups.by_name("label", rows.classes), rows.groupings(["dose", "home town"])
+        )
+    assert len(parts) == (4 + 3 + 2) + (4 * 3 + 4 * 2 + 3 * 2)
+    for part in parts:
+        wants = parse_wants([wanted.suggest([part.conditions], rows.trained)], schema)
+        members = [row for row, numbers in enumerate(find_groups(schema, wants, found)) if schema.classes in numbers]
+        assert members == part.rows
+
+
+def test_a_card_renders_no_markup_of_a_class():
+    overall, *slices = summarize(["<img src=x>|\n# a"] * 10, [1] * 10)
+    card = wording.for_card(Outcome(job=1, test="t", metric=Metric.ACCURACY, overall=overall, slices=slices))
+    assert "=<img" not in card and "\n# a" not in card and "| 10 | 100.0% | 72.2% to 100.0% |" in card
+
+
+def test_a_damaged_outcome_cannot_fail_an_export(tmp_path, caplog):
+    overall, *slices = summarize("ab", [1.5, 2], [1, 1], Metric.LOSS)
+    outcome = Outcome(job=2, baseline=1, test="t", metric=Metric.LOSS, overall=overall, slices=slices)
+    records.save_outcome(tmp_path, "cid", outcome)
+    assert records.load_outcome(tmp_path, "cid") == outcome
+    next(tmp_path.rglob("*.json")).write_text("{")
+    assert records.load_outcome(tmp_path, "cid") is None and "ignoring" in caplog.text
