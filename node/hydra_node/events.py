@@ -76,10 +76,12 @@ class Topic(StrEnum):
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
     # A sponsor
     INVITED_LATE = auto()
+    ITEMS_LEFT_OUT = auto()
     KEEP_RUNNING = auto()
     MODEL_NOT_PINNED = auto()
     NOT_EVALUATED = auto()
     NO_VALIDATORS = auto()
+    NOT_MODERATED = auto()
     READS_PADDING = auto()
     ROUNDED_WEIGHTS = auto()
     SENSITIVE_TO_ROUNDING = auto()
@@ -323,7 +325,7 @@ class Evaluated(Event, frozen=True):
 
 
 class DatasetBuilt(Event, frozen=True, tag="dataset"):
-    """The `items` that a campaign has accepted are stored, together with its reference, as the dataset `cid`."""
+    """The `items` that a campaign's review keeps are stored, together with its reference, as the dataset `cid`."""
 
     campaign: int
     cid: str
@@ -574,9 +576,13 @@ class VolunteerStarted(Event, frozen=True):
 
 
 class DashboardStarted(Event, frozen=True, tag="dashboard"):
-    """The dashboard is served at `url`, which contains an access token unless there is a password."""
+    """The dashboard is served at `url`, which contains an access token unless there is a password.
+
+    `review_url` also lets its holder review the campaigns of local wallets. It is empty if there is a password.
+    """
 
     url: str
+    review_url: str
 
 
 class GatewayStarted(Event, frozen=True, tag="gateway"):

@@ -21,6 +21,7 @@ _COMMANDS = {
     "campaign create": "campaign.create",
     "campaign invite": "campaign.invite",
     "campaign list": "listing.list_campaigns",
+    "campaign review": "review.review",
     "campaign show": "campaign.show",
     "campaign wait": "campaign.wait",
     "claim": "tokens.claim",

@@ -27,6 +27,8 @@ from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
 from hydra_node.roles.contributor.admission import key_of, new_link
 from hydra_node.roles.sponsor import inviting
+from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.review.lots import Review
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -63,7 +65,7 @@ class CampaignStatus(EscrowStatus):
 
 
 class Campaign(Escrowed[Dataset]):
-    """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the accepted data."""
+    """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the reviewed data."""
 
     KIND = Kind.CAMPAIGN
 
@@ -162,8 +164,31 @@ class Campaign(Escrowed[Dataset]):
             coverage=coverage,
         )
 
+    def review(self) -> Review:
+        """Fetch and check the data of a finished campaign, and return its review. `wait` applies the decisions.
+
+        Raises:
+            HydraError: The wallet is not its sponsor, it has not ended or accepted nothing, or its data or the
+                moderation model is unavailable.
+        """
+        session, number = self._session, self.number
+        client = session.signer
+        job = client.escrow.job(number)
+        if job.sponsor != client.address:
+            raise HydraError(f"only its sponsor can review campaign {number}", expected=f"the wallet of {job.sponsor}")
+        if not job.ended_at:
+            command = client.command(f"campaign wait {number}")
+            raise HydraError(f"campaign {number} has not ended yet", remedy=f"wait for it: {command}")
+
+        async def receive(report: Listener) -> Review:
+            async with Node(session).guest(client) as host:
+                delivery, ledger = await Sponsor(host, client, report).receive(number, session.config)
+            return Review(delivery, ledger)
+
+        return session.run(receive)
+
     def export(self, out: str | Path) -> int:
-        """Wait for the accepted data, and save it as `Dataset.export` does."""
+        """Wait for the reviewed data, and save it as `Dataset.export` does."""
         return self.wait().export(out)
 
     async def _follow(self, report: Listener) -> Dataset:

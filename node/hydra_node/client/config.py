@@ -37,6 +37,7 @@ SETTINGS = {
     "priority": "a trainer's CPU and disk priority: low or normal",
     "ipfs_api": "multiaddr of a Kubo daemon's RPC API to bridge to",
     "max_fee": 'maximum fee per gas, such as "30 gwei"',
+    "moderation": "folder of the model that checks a campaign's texts for hate speech, or none",
     "web": "HOST:PORT of the dashboard",
     "log": "log level: debug, info, warning or error",
 }
@@ -76,6 +77,8 @@ class Config:
         upload_limit: The most that the node sends, in MB/s.
         ipfs_api: The multiaddr of a Kubo daemon's RPC API to bridge to.
         max_fee: The highest fee per gas, such as "30 gwei".
+        moderation: A folder with a copy of the model that checks a campaign's texts for hate speech, or "none" to do
+            without that check. Default: the model is downloaded.
     """
 
     home: Path
@@ -92,6 +95,7 @@ class Config:
     upload_limit: float | None = None
     ipfs_api: str = ""
     max_fee: str = ""
+    moderation: str = ""
 
     def __post_init__(self) -> None:
         for name in ("home", *PATH_SETTINGS):

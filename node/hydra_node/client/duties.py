@@ -20,6 +20,7 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.outbox import TxState
+from hydra_node.client.config import Config
 from hydra_node.client.registry import Rank, processes
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
@@ -104,7 +105,8 @@ class Duties:
         delayed_at: The monotonic time since which every poll has failed, or 0.
     """
 
-    def __init__(self, host: Host, client: ChainClient, account: str) -> None:
+    def __init__(self, host: Host, client: ChainClient, account: str, config: Config) -> None:
+        self._config = config
         self._host = host
         self._client = client
         self._account = account
@@ -221,7 +223,7 @@ class Duties:
         else:
             sponsor = Sponsor(host, client, lambda event: log.info("job %d: %s", duty.job, event))
             with contextlib.suppress(CampaignFailedError):
-                await sponsor.build_dataset(duty.job)
+                await sponsor.build_dataset(duty.job, self._config)
         if client.sender is not None:
             await asyncio.to_thread(actions.collect, client)
 

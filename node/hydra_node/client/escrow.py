@@ -301,7 +301,7 @@ async def follow(sponsor: Sponsor, node: Node, report: Listener, number: int, *,
         if job.kind == Kind.TRAINING:
             return await _follow_training(sponsor, report, number)
         await sponsor.wait_for_committee(number)
-        dataset = await sponsor.build_dataset(number)
+        dataset = await sponsor.build_dataset(number, node.session.config)
         await sponsor.refund(number)
         return dataset
 

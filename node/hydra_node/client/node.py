@@ -123,7 +123,7 @@ class Node:
                         tasks.start(KeyExchange(host, client).follow_revocations())
                     with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
                         account = client.address if client.sender else self.session.address
-                        tasks.start(Duties(host, client, account).run(on_poll))
+                        tasks.start(Duties(host, client, account, self.session.config).run(on_poll))
                 yield host
             finally:
                 await tasks.close()

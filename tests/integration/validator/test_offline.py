@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from safetensors.numpy import load_file
 
+from hydra_node import Config
 from hydra_node.chain.bindings.events import JobEnded
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -118,7 +119,7 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
     ring = KeyRing(SecretStore(data / KEYS_FOLDER))
     await eventually(lambda: len(ring.all()) == 1, "the destruction of the revoked keys", 60)
     async with online(world, "host") as host:
-        cid = await Sponsor(host, client, quiet).build_dataset(campaign.id)
+        cid = await Sponsor(host, client, quiet).build_dataset(campaign.id, Config(home=world.folder / "home"))
         (entry,) = (await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)).entries
     assert entry.submission == honest and len(entry.accepted) > 40
 

@@ -15,6 +15,7 @@ from unittest.mock import AsyncMock
 import numpy as np
 import pytest
 
+from hydra_node import Config
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import campaign_manifest, sealing
 from hydra_node.datasets.errors import KeyMissingError
@@ -68,7 +69,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         # The contributor is offline, so the keys must come from the validators.
         # Revoking after the reveal window cannot withhold data that was paid for.
         assert await asyncio.to_thread(forget_submission, contributor, own.directory, secrets, submission) == 1
-        cid = await sponsor.build_dataset(campaign)
+        cid = await sponsor.build_dataset(campaign, Config(home=world.folder / "home"))
 
         manifest = await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)
         (entry,) = manifest.entries

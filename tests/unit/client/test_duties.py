@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from hydra_node import Config
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.enums import Kind
@@ -42,19 +43,19 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     monkeypatch.setattr(Sponsor, "build_dataset", build := AsyncMock(side_effect=outcomes))
 
     async def run_until_idle() -> None:
-        duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe"), TaskOwner()
+        duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
         tasks.start(duties.run())
         await eventually(lambda: is_finished(duties, client, ""))
         await tasks.close()
 
     for _ in range(2):
         await run_until_idle()
-    assert [call.args for call in build.await_args_list] == [(7,)] * len(outcomes)
+    assert [call.args for call in build.await_args_list] == [(7, Config(home=tmp_path))] * len(outcomes)
 
 
 async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:
     client.history.find = lambda *_, **__: []
-    duties = Duties(MagicMock(directory=tmp_path), client, "0xMe")
+    duties = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
     with register(tmp_path, Rank.COMMAND):
         await duties._poll()
         assert not duties.idle
@@ -66,7 +67,7 @@ async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: Ma
 
 async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: MagicMock, tmp_path: Path) -> None:
     client.history.refresh.side_effect = RpcUnavailableError("down")
-    duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe"), TaskOwner()
+    duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
     tasks.start(duties.run())
     await eventually(lambda: duties.delayed_at)
     assert not is_finished(duties, client, "")

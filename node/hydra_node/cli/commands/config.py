@@ -62,7 +62,7 @@ def set_(name: NameArgument, value: Annotated[str, typer.Argument(help="New valu
     Example: hydra-node config set wallet ada
     """
     variable = settings.variable_of(name)
-    if name in settings.PATH_SETTINGS:
+    if name in settings.PATH_SETTINGS or (name == "moderation" and Path(value).is_dir()):
         value = str(Path(value).expanduser().absolute())  # later commands may run in any directory
     if name in _CHECKS:
         _CHECKS[name](value)

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Protocol
 
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
@@ -46,6 +47,10 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
 from hydra_node.roles.sponsor.progress import JobProgress
+from hydra_node.roles.sponsor.review.delivery import Delivery
+from hydra_node.roles.sponsor.review.ledger import Ledger
+from hydra_node.roles.sponsor.review.lots import apply_review
+from hydra_node.roles.sponsor.review.screening import Screening
 
 KEY_TIMEOUT = 120.0
 """Timeout for fetching the keys of one sealed submission."""
@@ -53,6 +58,15 @@ KEY_TIMEOUT = 120.0
 
 class CampaignFailedError(HydraError):
     """A campaign ended without an accepted dataset."""
+
+
+class ReviewSettings(Protocol):
+    """Where reviews are kept, and which model moderates texts, as in a client's `Config`."""
+
+    @property
+    def home(self) -> Path: ...
+    @property
+    def moderation(self) -> str: ...
 
 
 class Sponsor:
@@ -141,22 +155,55 @@ class Sponsor:
         )
         self._report(Notice(text, Topic.REPLICATED, job=job))
 
-    async def build_dataset(self, campaign: int) -> Cid:
-        """Wait until `campaign` is scored, store its accepted items and reference as a dataset, and return the CID.
+    async def build_dataset(self, campaign: int, settings: ReviewSettings) -> Cid:
+        """Store the reference and those items of `campaign` that its review keeps as a dataset, and return the CID.
+
+        Raises the errors of `receive`, and CampaignFailedError if the review keeps nothing.
+        """
+        delivery, ledger = await self.receive(campaign, settings)
+        manifest, left_out = await asyncio.to_thread(apply_review, delivery, ledger)
+        reasons = ", ".join(f"{count:,} {reason}" for reason, count in left_out.most_common())
+        remedy = f"to see or restore them, run: {self.client.command(f'campaign review {campaign}')}"
+        if self.client.sender is not None and self.client.address != delivery.sponsor:
+            remedy = "only the campaign's sponsor can restore them"
+        if not manifest.entries:
+            raise CampaignFailedError(f"all items of campaign {campaign} are left out ({reasons})", remedy=remedy)
+        if left_out:
+            text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
+            self._report(Notice(text, Topic.ITEMS_LEFT_OUT, job=campaign))
+
+        cid = await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
+        policy = await fetch_policy(self.client, self.host, campaign)
+        if not policy.sealed:
+            await asyncio.to_thread(self.host.store.mark_public, cid)
+        text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
+        self._report(DatasetBuilt(text, campaign=campaign, cid=str(cid), items=len(manifest), job=campaign))
+        return cid
+
+    async def receive(self, campaign: int, settings: ReviewSettings) -> tuple[Delivery, Ledger]:
+        """Wait until `campaign` is scored, store all that it accepted, and run the advisory checks on that.
 
         Raises:
             CampaignFailedError: The campaign ended without a result, or nothing was accepted.
             ResultUnavailableError: No peer provided the result or a submission. Calling again resumes the download.
             KeyMissingError: No peer provided the keys of a sealed submission.
+            HydraError: The moderation model is unavailable. The data is stored nonetheless.
         """
         await lifecycle.wait_for(self.client, campaign, lambda job: job.ended_at, "its end")
         result = final_result(self._history, campaign)
         if result is None:
             raise self._failure(campaign, lifecycle.end_reason(self._history, campaign))
         with fetching_result(self._history, campaign, f"the data of campaign {campaign}"):
-            return await self._store_dataset(campaign, result)
+            accepted = await self._store_accepted(campaign, result)
+        sponsor = lifecycle.job_state(self._history, campaign).sponsor
+        delivery = Delivery(campaign, sponsor, str(self.host.directory), str(accepted), result.evidence_cid)
+        ledger = await asyncio.to_thread(Ledger.of, settings.home, self.client)
+        await asyncio.to_thread(ledger.add_delivery, delivery)
+        await Screening(delivery, ledger, settings.moderation, self._report).run()
+        return delivery, ledger
 
-    async def _store_dataset(self, campaign: int, result: Result) -> Cid:
+    async def _store_accepted(self, campaign: int, result: Result) -> Cid:
+        """Pin the manifest of all accepted items, so that a lot can be restored after validators have deleted it."""
         report = Cid.parse(result.evidence_cid)
         document = await asyncio.to_thread(self.host.ipfs.get_node, report)
         RewardTree.from_document(campaign, document, result.root)
@@ -172,19 +219,7 @@ class Sponsor:
         # Loading fetches every payload, so this node can provide the entire dataset.
         for entry in manifest.entries:
             await asyncio.to_thread(load_entry, self.host.ipfs, manifest.schema, entry, get_keys)
-        cid = await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
-        if not policy.sealed:
-            await asyncio.to_thread(self.host.store.mark_public, cid)
-        self._report(
-            DatasetBuilt(
-                f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference",
-                campaign=campaign,
-                cid=str(cid),
-                items=len(manifest),
-                job=campaign,
-            )
-        )
-        return cid
+        return await asyncio.to_thread(campaign_manifest.save, self.host.ipfs, manifest)
 
     def _without_erased(self, campaign: int, manifest: Manifest, keys: KeyLookup) -> Manifest:
         """Omit revoked submissions whose keys were destroyed before this node got them."""

@@ -99,6 +99,7 @@ def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
 
 def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
     policy = _policy(view, number)
+    job = view.projection.jobs[number]
     result = view.projection.rewards.get(number)
     scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
     counts = scores.groups if scores else ()
@@ -109,6 +110,7 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
             verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
             rows.get(entry.id, {}).update(verdict)
     return {
+        "can_review": bool(result and job.ended_at) and job.sponsor in view.wallets,
         "awarded_wei": str(result.total if result else 0),
         "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
         "submissions": list(rows.values()),

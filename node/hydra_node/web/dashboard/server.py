@@ -18,6 +18,7 @@ from aiohttp.typedefs import Handler
 from hydra_node.client.volunteer.handle import Volunteer
 from hydra_node.web.dashboard import pages
 from hydra_node.web.dashboard.exports import Exporter
+from hydra_node.web.dashboard.reviews import ReviewDesk
 from hydra_node.web.dashboard.view import Watcher
 from hydra_node.web.server import WebServer
 
@@ -26,7 +27,7 @@ _STATIC = Path(__file__).parent / "static"
 _PUBLIC_PATHS = ("/login", "/static/")
 _HEADERS = {
     "Content-Security-Policy": (
-        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; require-trusted-types-for 'script'"
     ),
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -37,7 +38,9 @@ _HEADERS = {
 class Dashboard(WebServer):
     """The dashboard's web application. Its page asks for the overview, one job or this machine every second."""
 
-    def __init__(self, watcher: Watcher, exporter: Exporter, volunteer: Volunteer, secret: str) -> None:
+    def __init__(
+        self, watcher: Watcher, exporter: Exporter, volunteer: Volunteer, reviews: ReviewDesk, secret: str
+    ) -> None:
         self._volunteer = volunteer
         self._watcher = watcher
         self._exporter = exporter
@@ -55,6 +58,7 @@ class Dashboard(WebServer):
             web.get(f"{job}/model.zip", self._download),
             web.get("/machine", self._page),
             web.post("/machine/{action:pause|snooze|resume}", self._control),
+            *reviews.routes(),
         ]
         super().__init__(_STATIC, _HEADERS, routes, self._require_session)
 

@@ -14,8 +14,10 @@ from hydra_node.client.operation import Operation
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.p2p.host import parse_listen
+from hydra_node.roles.sponsor.review.ledger import Ledger
 from hydra_node.system import terminal
 from hydra_node.web.dashboard.exports import Exporter
+from hydra_node.web.dashboard.reviews import ReviewDesk
 from hydra_node.web.dashboard.server import Dashboard
 from hydra_node.web.dashboard.view import Watcher
 
@@ -37,26 +39,32 @@ def run_dashboard(
     address, port = parse_listen(web)
     password = read_web_password(address, password_file)
     secret = password or secrets.token_urlsafe(24)
+    review_key = "" if password else secrets.token_urlsafe(24)
     session = client.session
+    wallets = list(keystores) or [session.keystore]
     home = session.config.home
     chain = session.connect(signing=False, daemon=True)
+    reviews = ReviewDesk(Ledger.of(home, chain), wallets, review_key)
 
     async def serve(report: Listener) -> None:
         async with contextlib.AsyncExitStack() as stack:
             host, _ = await stack.enter_async_context(Node(session).exclusive(chain))
             chain.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
-            watcher = Watcher(chain, host.ipfs, list(keystores) or [session.keystore], home)
+            watcher = Watcher(chain, host.ipfs, wallets, home)
             stack.callback(watcher.close)
             exporter = Exporter(chain, host.ipfs, host.directory / "export", home)
             stack.push_async_callback(exporter.aclose)
-            server = Dashboard(watcher, exporter, client.volunteer, secret)
+            server = Dashboard(watcher, exporter, client.volunteer, reviews, secret)
             async with server.running(address, port) as chosen:
                 shown = f"[{address}]" if ":" in address else address
                 url = f"http://{shown}:{chosen}/" + ("" if password else f"login?secret={secret}")
                 text = f"press Ctrl-C to stop; the dashboard is at {url}"
+                review_url = "" if password else f"{url}#key={review_key}"
                 if password:
                     text += "\nanyone with the password has access; traffic is unencrypted unless you add a TLS proxy"
-                report(DashboardStarted(text, url))
+                else:
+                    text += f"\nthe link for sponsors, with which you can also review data, is {review_url}"
+                report(DashboardStarted(text, url, review_url))
                 await asyncio.Event().wait()
 
     return session.start(serve, daemon=chain)

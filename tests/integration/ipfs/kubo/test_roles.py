@@ -10,6 +10,7 @@ from safetensors.numpy import load_file
 from sklearn.datasets import load_digits
 
 from examples.demo.cluster import Cluster, Node
+from hydra_node import Config
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from tests.support.ipfs.kubo import Kubo, needs_kubo
@@ -43,7 +44,7 @@ async def test_campaign_publishes_only_unsealed_data(world: World, sealed: bool)
                 (payload,) = own.store.pins()
                 assert not public_at["reveal_due"], "published before the reveal"
                 assert (await submitter.outcome(submission)).accepted >= 100
-            dataset = await campaign.sponsor.build_dataset(campaign.id)
+            dataset = await campaign.sponsor.build_dataset(campaign.id, Config(home=world.folder / "home"))
         held = {Cid.parse(text).digest for text in kubo.run("refs", "local").split()}
     assert [cid.digest in held for cid in (payload, dataset)] == [not sealed] * 2
 

@@ -7,6 +7,7 @@ import http.client
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -26,6 +27,10 @@ class NoChain:
         raise HydraError("the chain was asked")
 
 
+def new_dashboard() -> server.Dashboard:
+    return server.Dashboard(NoChain(), MagicMock(), MagicMock(), MagicMock(), SECRET)  # type: ignore[arg-type]
+
+
 def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = None) -> Response:
     """Send a request verbatim, because a higher-level client would normalize its path."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
@@ -41,7 +46,7 @@ def raw(port: int, method: str, path: str, headers: dict[str, str], body: Any = 
 async def fetch(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Fetch]:
     """A client for a running dashboard: (method, path, headers, body) -> (status, headers, text)."""
     monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 0)
-    dashboard = server.Dashboard(NoChain(), None, None, SECRET)  # type: ignore[arg-type]
+    dashboard = new_dashboard()
     async with dashboard.running("127.0.0.1", 0) as port:
 
         async def send(method: str, path: str, headers: dict[str, str] | None = None, body: Any = None) -> Response:
@@ -71,7 +76,7 @@ async def test_login_requires_the_secret(fetch: Fetch) -> None:
 
 async def test_disconnecting_does_not_bypass_the_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "FAILED_LOGIN_DELAY", 3600)
-    async with server.Dashboard(NoChain(), None, None, SECRET).running("127.0.0.1", 0) as port, asyncio.timeout(30):
+    async with new_dashboard().running("127.0.0.1", 0) as port, asyncio.timeout(30):
         correct = partial(raw, port, "GET", LOGIN, {})
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"GET /login?secret=guess HTTP/1.1\r\nHost: localhost\r\n\r\n")
@@ -94,7 +99,7 @@ async def test_cross_origin_request_is_rejected(fetch: Fetch, origin: str) -> No
 
 
 async def test_neither_a_missing_origin_nor_a_public_prefix_opens_a_private_path() -> None:
-    async with server.Dashboard(NoChain(), None, None, SECRET).running("127.0.0.1", 0) as port:
+    async with new_dashboard().running("127.0.0.1", 0) as port:
         bearer = {"Authorization": f"Bearer {SECRET}"}
         assert (await asyncio.to_thread(raw, port, "POST", "/jobs/1/cancel?send", bearer))[0] == 403
         for path in ("/static/../metrics", "/login/../metrics", "/static/%2e%2e/jobs"):

@@ -23,7 +23,7 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
     watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
     async with (
         aclosing(Exporter(MagicMock(), MagicMock(), tmp_path / "export", tmp_path)) as exporter,
-        Dashboard(watcher, exporter, None, "secret").running("127.0.0.1", 0) as port,
+        Dashboard(watcher, exporter, None, MagicMock(), "secret").running("127.0.0.1", 0) as port,
     ):
         url = f"http://127.0.0.1:{port}"
         cookies = aiohttp.CookieJar(unsafe=True)  # the default jar ignores cookies from IP addresses

@@ -68,6 +68,8 @@ function summary(page) {
     title === null && nothing("No peer has provided the description yet."),
     ended && page.phase !== "settled" && facts(["ended because", ended]),
     h("dl", { class: "numbers" }, page.kind === "training" ? tiles(page) : campaignTiles(page)),
+    page.can_review &&
+      h("p", { class: "row" }, h("a", { class: "button", href: `#review/${page.number}` }, "Review the data")),
   ];
 }
 

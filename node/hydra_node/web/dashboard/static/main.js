@@ -1,10 +1,11 @@
-// Single-page app: the URL fragment selects the overview, a job or this machine, whose data is fetched every second.
+// Single-page app: the URL fragment selects a page. Except in a review, its data is fetched every second.
 
 import { at } from "./dom.js";
 import { setCurrency, tick } from "./format.js";
 import { clear, job } from "./job.js";
 import { machine } from "./machine.js";
 import { overview } from "./overview.js";
+import { ReviewPage, takeKey } from "./review.js";
 
 const POLL_MS = 1000;
 let following = new AbortController();
@@ -43,16 +44,25 @@ async function follow(path, draw, signal) {
   }
 }
 
-/** Return the page that the URL selects: its section, its title, the path of its data, and how to draw that. */
+/** Return the page that the URL selects: its section, its title, and how to show it until a signal is aborted. */
 function selectedPage() {
+  const live = (path, draw) => (signal) => follow(path, draw, signal);
+  const [, campaign, query] = /^#review\/(\d+)\??(.*)/.exec(location.hash) ?? [];
+  if (campaign) return { id: "review", title: "Review", open: (signal) => review(campaign, query, signal) };
   const number = /^#job\/(\d+)/.exec(location.hash)?.[1];
-  if (number) return { id: "job", title: `Job ${number}`, path: `/jobs/${number}`, draw: job };
-  if (location.hash === "#machine") return { id: "machine", title: "This machine", path: "/machine", draw: machine };
-  return { id: "overview", title: "Overview", path: "/jobs", draw: overview };
+  if (number) return { id: "job", title: `Job ${number}`, open: live(`/jobs/${number}`, job) };
+  if (location.hash === "#machine") return { id: "machine", title: "This machine", open: live("/machine", machine) };
+  return { id: "overview", title: "Overview", open: live("/jobs", overview) };
+}
+
+function review(campaign, query, signal) {
+  showStatus("live", "Decisions are saved on this machine");
+  new ReviewPage(campaign, query, signal).open();
 }
 
 function navigate() {
-  const { id, title, path, draw } = selectedPage();
+  takeKey();
+  const { id, title, open } = selectedPage();
   for (const section of document.querySelectorAll(".page")) section.toggleAttribute("hidden", section.id !== id);
   for (const link of document.querySelectorAll("nav a"))
     link.ariaCurrent = link.getAttribute("href") === `#${id}` ? "page" : null;
@@ -61,7 +71,7 @@ function navigate() {
   scrollTo(0, 0);
   following.abort();
   following = new AbortController();
-  follow(path, draw, following.signal);
+  open(following.signal);
 }
 
 addEventListener("hashchange", () => {

@@ -1,0 +1,122 @@
+"""What a campaign has bought, read from a node's data directory. This needs no peer and no wallet."""
+
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+
+import numpy as np
+
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import features, items, sealing
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
+from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.datasets.items import Item
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import ContentNotFoundError
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.unixfs import FileWalk
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.protocol.campaigns.scores import Scores
+
+
+def lot_number(submission: int) -> int:
+    """Return a submission's place in its campaign, from 1. The upper bits of its ID name the campaign."""
+    return submission % 2**32
+
+
+@dataclass(frozen=True)
+class Delivery:
+    """A finished campaign whose accepted items and scores are pinned in the data directory `folder`.
+
+    Sealed items are decrypted for each use and never stored, so destroying their keys still erases them.
+    """
+
+    campaign: int
+    sponsor: str
+    folder: str
+    manifest_cid: str
+    scores_cid: str
+
+    @cached_property
+    def manifest(self) -> Manifest:
+        """Everything that the validators accepted."""
+        return Manifest.from_node(dag.decode(self._block(Cid.parse(self.manifest_cid))))
+
+    @cached_property
+    def scores(self) -> Scores:
+        return Scores.read(dag.decode(self._block(Cid.parse(self.scores_cid))))
+
+    @cached_property
+    def entries(self) -> dict[int, ManifestEntry]:
+        """The lots that have accepted items, by number."""
+        return {lot_number(entry.submission): entry for entry in self.manifest.entries}
+
+    @cached_property
+    def columns(self) -> tuple[Column, ...]:
+        return items.columns_of(self.manifest.schema, self.manifest.columns)
+
+    @property
+    def has_texts(self) -> bool:
+        return any(column.kind in ("text", "messages") for column in self.columns)
+
+    def read(self, lot: int) -> dict[int, Item]:
+        """Return a lot's items by index. Rejected ones are missing if it is sealed, or if nothing was accepted."""
+        entry = self.entries.get(lot)
+        if entry is None:
+            return {}
+        payload = self._file(entry.payload)
+        schema = self.manifest.schema
+        if not sealing.is_sealed(payload):
+            return dict(enumerate(items.unpack(payload, schema=schema, check_items=False).items))
+        keys = KeyRing(SecretStore(Path(self.folder, KEYS_FOLDER))).get_keys(entry.payload)
+        if keys is None:
+            raise self._missing(f"the keys of lot {lot}, which its contributor may have revoked")
+        opened = sealing.unpack(payload, schema=schema).open(keys, entry.accepted)
+        return dict(zip(entry.accepted, opened, strict=True))
+
+    def decode(self, item: Item) -> Row | None:
+        """Return an item's cells with its class by name, or None if it is malformed, as a rejected one may be."""
+        schema = self.manifest.schema
+        try:
+            items.check(schema, [item])
+        except MalformedSubmissionError:
+            return None
+        row = features.from_features(self.columns, np.frombuffer(item.features, items.numpy_dtype(schema)), item.label)
+        return row | {column.name: column.names[item.label] for column in with_role(self.columns, "label")}
+
+    def texts(self, item: Item) -> list[str]:
+        """Return all that a contributor has written into an accepted item: texts, messages and categories."""
+        row = self.decode(item) or {}
+        found = []
+        for column in features.encoded_columns(self.columns):
+            value = row[column.name]
+            if column.kind == "messages":
+                found += [message["content"] for message in value]
+            elif isinstance(value, str):
+                found.append(value)
+        return found
+
+    @cached_property
+    def _store(self) -> BlockStore:
+        return BlockStore(Path(self.folder, "store"))
+
+    def _block(self, cid: Cid) -> bytes:
+        try:
+            return self._store.get(cid)
+        except ContentNotFoundError as error:
+            raise self._missing(f"the data of campaign {self.campaign}") from error
+
+    def _file(self, cid: Cid) -> bytes:
+        walk = FileWalk(cid, items.MAX_PAYLOAD_BYTES)
+        chunks = []
+        while walk.wanted is not None:
+            chunks.append(walk.feed(self._block(walk.wanted)))
+        return b"".join(chunks)
+
+    def _missing(self, what: str) -> HydraError:
+        return HydraError(
+            f"this machine no longer has {what}", remedy=f"run: hydra-node campaign review {self.campaign}"
+        )

@@ -1,0 +1,134 @@
+"""The routes through which a sponsor reviews a campaign. They read sealed data, so a login is not enough.
+
+A browser sends the session's cookie to every port of this machine, including another user's server, and the login URL
+appears in the list of processes when a browser is opened. So these routes also need a key, which is only printed. The
+page keeps it in the storage of its own origin, and sends it in a header, which other sites cannot do.
+"""
+
+import asyncio
+import hmac
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+from aiohttp import web
+
+from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.review import display
+from hydra_node.roles.sponsor.review.delivery import Delivery
+from hydra_node.roles.sponsor.review.ledger import Ledger, Screen
+from hydra_node.roles.sponsor.review.lots import PAGE_ITEMS, ItemState, Lot, LotItem, Review
+from hydra_node.roles.sponsor.review.screening import LIMITS, unscreened
+
+KEY_HEADER = "X-Review-Key"
+
+
+class _Action(StrEnum):
+    DROP = auto()
+    RESTORE = auto()
+    INVITE = auto()
+    UNINVITE = auto()
+
+
+class _Change(msgspec.Struct, forbid_unknown_fields=True):
+    action: _Action
+    lot: int
+    items: list[int] | None = None
+
+
+class _Selection(msgspec.Struct, forbid_unknown_fields=True):
+    lot: int | None = None
+    state: ItemState | None = None
+    start: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+@dataclass(frozen=True)
+class ReviewDesk:
+    """Serves the campaigns whose sponsor has a wallet in `keystores`. Without a `key`, it refuses everybody."""
+
+    ledger: Ledger
+    keystores: Sequence[Path]
+    key: str = field(repr=False)
+
+    def routes(self) -> list[web.RouteDef]:
+        path = "/jobs/{job:[0-9]{1,18}}/review"
+        return [web.get(path, self._show), web.post(path, self._change)]
+
+    async def _show(self, request: web.Request) -> web.StreamResponse:
+        delivery = await asyncio.to_thread(self._authorize, request)
+        try:
+            selection = msgspec.convert(dict(request.query), _Selection, strict=False)
+        except msgspec.ValidationError as error:
+            raise HydraError(f"invalid selection: {error}") from None
+        page = await asyncio.to_thread(self._page, delivery, selection)
+        return web.Response(body=msgspec.json.encode(page), content_type="application/json")
+
+    async def _change(self, request: web.Request) -> web.StreamResponse:
+        review = Review(await asyncio.to_thread(self._authorize, request), self.ledger)
+        try:
+            change = msgspec.json.decode(await request.read(), type=_Change)
+        except msgspec.DecodeError as error:
+            raise HydraError(f"invalid decision: {error}") from None
+        await asyncio.to_thread(_apply, review, change)
+        return web.json_response({})
+
+    def _authorize(self, request: web.Request) -> Delivery:
+        if not self.key:
+            raise web.HTTPForbidden(text="A dashboard with a password can be shared, so it offers no review.")
+        given = request.headers.get(KEY_HEADER, "")
+        if not (given.isascii() and hmac.compare_digest(given, self.key)):
+            raise web.HTTPForbidden(
+                text="To review data, open the link for sponsors that hydra-node dashboard printed."
+            )
+        campaign = int(request.match_info["job"])
+        delivery = self.ledger.delivery(campaign)
+        if delivery is None:
+            raise web.HTTPNotFound(text=f"To fetch the data first, run: hydra-node campaign review {campaign}")
+        wallets = {entry.address for folder in self.keystores for entry in WalletStore(folder).list()}
+        if delivery.sponsor not in wallets:
+            raise web.HTTPForbidden(text="Only a campaign's sponsor can review it.")
+        return delivery
+
+    def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
+        review = Review(delivery, self.ledger)
+        items = []
+        if selection.lot is not None:
+            items = review.items(selection.lot, state=selection.state, start=selection.start)
+        return {
+            "lots": [_lot(each) for each in review.lots()],
+            "items": [_item(each) for each in items],
+            "page_size": PAGE_ITEMS,
+            "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
+            "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
+        }
+
+
+def _apply(review: Review, change: _Change) -> None:
+    match change.action:
+        case _Action.DROP:
+            review.drop(change.lot, change.items)
+        case _Action.RESTORE:
+            review.restore(change.lot, change.items)
+        case _Action.INVITE:
+            review.invite(change.lot)
+        case _Action.UNINVITE:
+            review.uninvite(change.lot)
+
+
+def _lot(lot: Lot) -> dict[str, Any]:
+    return asdict(lot) | {"paid_wei": str(lot.paid_wei), "reasons": display.visible(lot.reasons)}
+
+
+def _item(item: LotItem) -> dict[str, Any]:
+    return {
+        "index": item.index,
+        "state": item.state,
+        "reason": display.visible(item.reason),
+        "flags": item.flags,
+        "is_sensitive": display.is_sensitive(item),
+        "cells": list(display.cells(item.row or {})),
+    }

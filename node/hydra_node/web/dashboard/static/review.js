@@ -1,0 +1,214 @@
+// The sponsor's review of a campaign: its lots at #review/N, and one lot's items at #review/N?lot=L.
+
+import { facts, h, nothing, show, table, tile } from "./dom.js";
+import { account, count } from "./format.js";
+
+const KEY_NAME = "review-key";
+const STATES = { kept: "In the dataset", flagged: "Flagged", dropped: "Dropped", rejected: "Rejected" };
+
+/** Move the key of the link for sponsors from the address bar into this origin's storage. */
+export function takeKey() {
+  const key = /^#key=([\w-]+)$/.exec(location.hash)?.[1];
+  if (!key) return;
+  localStorage.setItem(KEY_NAME, key);
+  history.replaceState(null, "", "#overview");
+}
+
+const sum = (numbers) => numbers.reduce((total, each) => total + each, 0);
+const sizeOf = (lot) => sum(Object.keys(STATES).map((state) => lot[state]));
+const tag = (text, kind = "") => h("span", { class: `tag ${kind}` }, text);
+const contributor = ({ contributor: address }) => account(`${address.slice(0, 6)}…${address.slice(-4)}`, address);
+
+/** Show a part of a stranger's item. A text node is never clipped, and the sponsor must see all that it keeps. */
+function cell({ name, text, png }) {
+  if (png) return h("img", { src: `data:image/png;base64,${png}`, alt: name });
+  const content = h("div", { class: "content", dir: "auto" }, document.createTextNode(text));
+  return h("div", { class: "cell" }, h("span", { class: "quiet" }, name), content);
+}
+
+function contents(item) {
+  if (item.cells.length === 0) return nothing("Its content is not available.");
+  const cells = item.cells.map(cell);
+  if (!item.is_sensitive) return cells;
+  return h("details", { id: `content-${item.index}` }, h("summary", {}, "Show the content"), cells);
+}
+
+/** One view of a review, which lasts until `signal` is aborted. `query` selects the lot, the state and the page. */
+export class ReviewPage {
+  #campaign;
+  #query;
+  #signal;
+  #updates = Promise.resolve();
+
+  constructor(campaign, query, signal) {
+    this.#campaign = campaign;
+    this.#query = new URLSearchParams(query);
+    this.#signal = signal;
+  }
+
+  open() {
+    show("review-title", "Review of ", h("a", { href: `#job/${this.#campaign}` }, `campaign ${this.#campaign}`));
+    show("review-error");
+    show("review-body");
+    this.#queue();
+  }
+
+  /** Updates run in turn, so that the answer to an earlier click never replaces that to a later one. */
+  #queue(change) {
+    this.#updates = this.#updates.then(() => this.#update(change));
+  }
+
+  async #update(change) {
+    try {
+      // A decision is sent without the signal, because leaving the page must not lose it.
+      if (change) await this.#request({ method: "POST", body: JSON.stringify(change) });
+      const page = await this.#request({ signal: this.#signal });
+      show("review-error");
+      show("review-body", this.#warning(page), this.#query.has("lot") ? this.#lot(page) : this.#lots(page));
+    } catch (error) {
+      if (error.name === "AbortError") return;
+      show("review-error", h("p", { class: "panel bad" }, error.message));
+      scrollTo(0, 0);
+    }
+  }
+
+  async #request(options) {
+    const headers = { "X-Review-Key": localStorage.getItem(KEY_NAME) ?? "" };
+    const response = await fetch(`/jobs/${this.#campaign}/review?${this.#query}`, { headers, ...options });
+    if (!response.ok) throw new Error(await response.text());
+    return response.json();
+  }
+
+  #link(text, query, attributes = {}) {
+    return h("a", { href: `#review/${this.#campaign}?${new URLSearchParams(query)}`, ...attributes }, text);
+  }
+
+  #button(id, text, change) {
+    return h("button", { id, type: "button", class: "plain", click: () => this.#queue(change) }, text);
+  }
+
+  #warning({ unmoderated }) {
+    if (unmoderated === 0) return null;
+    const command = h("code", {}, `hydra-node campaign review ${this.#campaign}`);
+    const text = `${count(unmoderated)} items have not been checked for hate speech. To see why, run `;
+    return h("p", { class: "panel bad" }, text, command);
+  }
+
+  #lots({ lots, limits, page_size: pageSize }) {
+    const total = (state) => count(sum(lots.map((lot) => lot[state])));
+    const items = (state) => (lot) => (lot[state] ? this.#link(count(lot[state]), { lot: lot.number, state }) : "–");
+    const columns = [
+      ["Lot", (lot) => this.#link(`Lot ${lot.number}`, { lot: lot.number })],
+      ["From", contributor],
+      ...Object.entries(STATES).map(([state, title]) => [title, items(state), "number"]),
+      ["Notes", (lot) => this.#notes(lot)],
+      ["Decision", (lot) => this.#lotButtons(lot)],
+    ];
+    return [
+      h(
+        "dl",
+        { class: "numbers" },
+        tile(STATES.kept, total("kept"), "besides your reference"),
+        tile(STATES.flagged, total("flagged"), "left out unless you restore them"),
+        tile(STATES.dropped, total("dropped"), "by you"),
+        tile(STATES.rejected, total("rejected"), "by the validators, and unpaid"),
+      ),
+      h("div", { class: "panel" }, table("Lots", columns, lots.slice(this.#start, this.#start + pageSize))),
+      this.#pager(lots.length, pageSize),
+      nothing(`Look at the data yourself: ${limits}.`),
+    ];
+  }
+
+  #notes(lot) {
+    return h(
+      "div",
+      { class: "row" },
+      lot.was_invited && tag("invited", "good"),
+      lot.invite_next && tag("will be invited", "good"),
+      lot.unchecked > 0 && tag(`${count(lot.unchecked)} unchecked`),
+      lot.reasons !== "" && h("span", { class: "quiet" }, lot.reasons),
+    );
+  }
+
+  #lotButtons(lot) {
+    const { number } = lot;
+    const [keepText, keep] = lot.is_dropped ? ["Restore lot", "restore"] : ["Drop lot", "drop"];
+    const [inviteText, invite] = lot.invite_next ? ["Do not invite", "uninvite"] : ["Invite next time", "invite"];
+    return h(
+      "div",
+      { class: "row" },
+      this.#button(`invite-${number}`, inviteText, { action: invite, lot: number }),
+      lot.rejected < sizeOf(lot) && this.#button(`lot-${number}`, keepText, { action: keep, lot: number }),
+    );
+  }
+
+  #lot({ lots, items, page_size: pageSize }) {
+    const lot = lots.find((each) => each.number === Number(this.#query.get("lot")));
+    const state = this.#query.get("state");
+    const title = h("h2", {}, this.#link("All lots", {}), ` › Lot ${lot.number}`);
+    const hasPictures = items.some((item) => item.cells.some((each) => each.png));
+    const cards = items.map((item) => this.#item(lot, item));
+    return [
+      h(
+        "div",
+        { class: "panel" },
+        h("div", { class: "row spread" }, title, this.#lotButtons(lot)),
+        facts(["from", h("code", {}, lot.contributor)]),
+        this.#notes(lot),
+      ),
+      this.#filters(lot, state),
+      cards.length > 0
+        ? h("ul", { class: hasPictures ? "items pictures" : "items" }, cards)
+        : nothing("No items here."),
+      this.#pager(state ? lot[state] : sizeOf(lot), pageSize),
+    ];
+  }
+
+  #filters(lot, chosen) {
+    const link = (title, size, filter) => {
+      const isChosen = (filter.state ?? null) === chosen;
+      const attributes = { "aria-current": isChosen && "page" };
+      return this.#link(`${title} (${count(size)})`, { lot: lot.number, ...filter }, attributes);
+    };
+    const byState = Object.entries(STATES).map(([state, title]) => link(title, lot[state], { state }));
+    return h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(lot), {}), byState);
+  }
+
+  #item(lot, item) {
+    const isKept = item.state === "kept";
+    const [text, action] = isKept ? ["Drop", "drop"] : ["Restore", "restore"];
+    const canChange = item.state !== "rejected" && !lot.is_dropped;
+    const labels = h(
+      "div",
+      { class: "row" },
+      h("span", { class: "quiet" }, `Item ${item.index}`, !isKept && ` · ${item.state}`),
+      item.flags.map((flag) => tag(flag, "bad")),
+      item.reason !== "" && tag(item.reason),
+    );
+    const change = { action, lot: lot.number, items: [item.index] };
+    return h(
+      "li",
+      { class: "panel", "data-state": item.state },
+      h("div", { class: "row spread" }, labels, canChange && this.#button(`item-${item.index}`, text, change)),
+      contents(item),
+    );
+  }
+
+  get #start() {
+    return Number(this.#query.get("start") ?? 0);
+  }
+
+  #pager(total, pageSize) {
+    const start = this.#start;
+    if (start === 0 && total <= pageSize) return null;
+    const end = Math.min(total, start + pageSize);
+    const link = (text, first) => this.#link(text, { ...Object.fromEntries(this.#query), start: first });
+    return h(
+      "p",
+      { class: "row pager" },
+      start > 0 && link("Previous", Math.max(0, start - pageSize)),
+      start < end && h("span", { class: "quiet" }, `${count(start + 1)} to ${count(end)} of ${count(total)}`),
+      end < total && link("Next", end),
+    );
+  }
+}

@@ -1,0 +1,123 @@
+"""Browser tests: the sponsor reviews texts, conversations, photos and table rows."""
+
+from collections.abc import Iterator
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import pytest
+from playwright.sync_api import Page, expect, sync_playwright
+
+from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.roles.sponsor.review.ledger import Ledger, Place, Screen
+from hydra_node.roles.sponsor.review.screening import unscreened
+from hydra_node.web.dashboard.reviews import ReviewDesk
+from hydra_node.web.dashboard.server import Dashboard
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
+from tests.support.ipfs.datasets import picture, write_files
+from tests.support.reviews import deliver, write_rows
+from tests.unit.web.dashboard.test_pages import snapshot
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+REQUESTS = [
+    ("My new card has not arrived after two weeks.", "card"),
+    ("A text that stands for hate speech.", "transfer"),
+    ("Abeg, di money wey I send never reach my sister.", "transfer"),
+    ("¿Puedo usar mi tarjeta en el extranjero?", "card"),
+    ("Best prices on watches, visit our shop today!", "card"),
+    ("Send the receipt to ada@gmail.com.", "transfer"),
+    ("How long does a transfer to Kenya take?", "transfer"),
+    ("My new card has not arrived after 2 weeks.", "card"),
+    ("The machine at the station kept my card.", "card"),
+]
+HOSTILE = "<img src=x onerror=alert(1)> \u202eZ" + "\u0301" * 80 + " and so on" * 210 + " the end"
+LOTS = ("...?...x.", "." * 27, "xxxx")
+
+
+def sources(folder: Path) -> list[Path]:
+    texts = [{"text": text, "label": label} for text, label in REQUESTS]
+    texts += [{"text": f"Where is my card number {n}?", "label": "card"} for n in range(31)]
+    replies = [HOSTILE, *["مرحبا، كيف أساعدك؟"] * 39]
+    chats = [{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": r}]} for r in replies]
+    rows = [{"age": 20.5 + n, "native-country": ["Peru", "Chile"][n % 2], "label": n % 2} for n in range(40)]
+    photos: dict[str, str | bytes] = {f"class{n % 2}/{n}.png": picture((6 * n, 140, 90), (32, 32)) for n in range(40)}
+    files = [write_rows(folder / f"{n}.jsonl", each) for n, each in enumerate([texts, chats, rows])]
+    return [*files, write_files(folder / "photos", photos)]
+
+
+@pytest.fixture(scope="module")
+def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
+    """A browser that has opened the link for sponsors. Campaigns 1 to 4 hold the `sources`."""
+    chromium = require_browser()
+    folder = tmp_path_factory.mktemp("review")
+    sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
+    ledger = Ledger(folder / "ledger")
+    deliveries = [deliver(each, *LOTS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
+    for delivery in deliveries:
+        ledger.add_delivery(delivery)
+    ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
+    ledger.add_findings(1, Screen.MODERATION, {Place(1, 1): ["hate speech"]})
+    ledger.add_findings(1, Screen.PERSONAL_DATA, {Place(1, 5): ["e-mail address"]})
+    watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
+    server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, [folder / "keystore"], "key"), "secret")
+    background = Background()
+    try:
+        with background.entered(server.running("127.0.0.1", 0)) as port, sync_playwright() as playwright:
+            page = playwright.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
+            page.goto(f"http://127.0.0.1:{port}/login?secret=secret#key=key")
+            page.wait_for_url("**/#overview")
+            yield page
+    finally:
+        background.close()
+
+
+def visit(page: Page, fragment: str) -> None:
+    page.goto(f"{page.url.partition('#')[0]}#review/{fragment}")
+    page.reload()
+    page.locator("#review-body button").first.wait_for()
+
+
+def check_looks(page: Page, name: str) -> None:
+    page.evaluate(AXE.read_text(encoding="utf-8"))
+    for width in (360, 1200):
+        page.set_viewport_size({"width": width, "height": 720})
+        page.screenshot(path=SCREENSHOTS / f"review-{name}-{width}.png")
+        assert accessibility_issues(page) == []
+
+
+def test_decisions_outlast_the_page(page: Page) -> None:
+    visit(page, "1?lot=1")
+    flagged, spam = (page.locator(".items li").nth(index) for index in (1, 4))
+    spam.get_by_role("button", name="Drop").click()
+    expect(spam).to_contain_text("dropped")
+    check_looks(page, "texts")
+    expect(page.get_by_text(REQUESTS[1][0])).to_be_hidden()
+    flagged.get_by_text("Show the content").click()
+    expect(page.get_by_text(REQUESTS[1][0])).to_be_visible()
+    flagged.get_by_role("button", name="Restore").click()
+    page.get_by_role("button", name="Invite next time").click()
+    page.get_by_text("will be invited").wait_for()
+
+    page.get_by_role("link", name="All lots").click()
+    page.locator("tr", has_text="Lot 2").get_by_role("button", name="Drop lot").click()
+    page.get_by_role("button", name="Restore lot").wait_for()
+    visit(page, "1")
+    expect(page.locator("#review .value")).to_have_text(["6", "1", "28", "5"])
+    expect(page.locator("tr", has_text="Lot 1")).to_contain_text("will be invited")
+    check_looks(page, "lots")
+
+
+def test_a_hostile_message_is_shown_in_full_as_text(page: Page) -> None:
+    visit(page, "2?lot=1")
+    assert page.locator(".content").nth(1).text_content() == HOSTILE.replace("\u202e", "<U+202E>")
+    expect(page.get_by_text("35 items have not been checked")).to_be_visible()
+    check_looks(page, "conversations")
+
+
+def test_rows_and_photos_come_in_pages(page: Page) -> None:
+    visit(page, "3?lot=2")
+    page.get_by_role("link", name="Next").click()
+    expect(page.locator(".items li")).to_contain_text(["53.5", "54.5", "55.5"])
+    check_looks(page, "rows")
+    visit(page, "4?lot=1")
+    expect(page.locator(".items img").first).to_have_js_property("naturalWidth", 32)
+    check_looks(page, "photos")

@@ -1,0 +1,90 @@
+"""Finished campaigns in a data directory, made without a chain, and a moderation model that needs no download."""
+
+import io
+import json
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import items, sealing
+from hydra_node.datasets.campaign_manifest import Manifest
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.roles.sponsor.review.delivery import Delivery
+from tests.support.ipfs.datasets import entry_of
+from tests.support.ipfs.files import import_file
+
+HATEFUL = "grrr"
+"""The only word that the model of `save_moderator` objects to."""
+_REASONS = ["", "unchecked", "near-duplicate"]
+_MARKS = ".?x"
+
+
+def write_rows(path: Path, rows: Sequence[Mapping[str, Any]]) -> Path:
+    path.write_text("\n".join(map(json.dumps, rows)))
+    return path
+
+
+def deliver(source: Path, *lots: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False) -> Delivery:
+    """Deal the items of `source` to `lots`, which mark each one as accepted (.), unchecked (?) or rejected (x)."""
+    with open_table(source, ReadOptions(), lambda _: None) as table:
+        schema = ItemSchema.from_dict(infer_schema(table))
+        remaining = iter(to_items(table, schema))
+    folder = source.parent / "node"
+    store = BlockStore(folder / "store")
+    entries, scored = [], []
+    for number, marks in enumerate(lots, 1):
+        own = [next(remaining) for _ in marks]
+        accepted = tuple(index for index, mark in enumerate(marks) if mark != "x")
+        keys = sealing.Keys.new()
+        packed = sealing.seal(schema, own, keys) if sealed else items.pack(schema, own)
+        payload = import_file(io.BytesIO(packed), store.put)
+        if sealed:
+            KeyRing(SecretStore(folder / KEYS_FOLDER)).add(KeyRecord(payload, campaign, keys.only(accepted)))
+        if accepted:
+            entries.append(entry_of(payload, campaign << 32 | number, accepted))
+        verdicts = {"buckets": bytes(mark != "x" for mark in marks), "reasons": bytes(map(_MARKS.index, marks))}
+        owner = {"id": campaign << 32 | number, "contributor": "0x" + str(number) * 40}
+        scored.append({**owner, **verdicts, "fault": "", "amount": str(len(accepted))})
+    manifest = Manifest(
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=tuple(entries)
+    )
+    scores = {"rule": "", "reasons": _REASONS, "submissions": scored}
+    return Delivery(campaign, sponsor, str(folder), _put(store, manifest.to_node()), _put(store, scores))
+
+
+def _put(store: BlockStore, node: Any) -> str:
+    block = dag.encode(node)
+    cid = Cid.of(Multicodec.DAG_CBOR, block)
+    store.put(cid, block)
+    return str(cid)
+
+
+def save_moderator(folder: Path) -> str:
+    """Save a BERT whose states are all zero unless a passage contains HATEFUL, and return its folder."""
+    import torch
+    import transformers
+
+    words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", HATEFUL]
+    sizes = {"hidden_size": 2, "num_hidden_layers": 1, "num_attention_heads": 1, "intermediate_size": 2}
+    labels = {"id2label": {0: "identity_hate", 1: "threat"}, "label2id": {"identity_hate": 0, "threat": 1}}
+    config = transformers.AutoConfig.for_model("bert", vocab_size=len(words), **sizes, **labels)
+    model = transformers.AutoModelForSequenceClassification.from_config(config).requires_grad_(False)
+    for name, weights in model.named_parameters():
+        weights.fill_(name.endswith("LayerNorm.weight"))
+    attention = model.bert.encoder.layer[0].attention
+    for layer in (attention.self.value, attention.output.dense, model.bert.pooler.dense):
+        layer.weight.copy_(torch.eye(2))
+    model.bert.embeddings.word_embeddings.weight[-1, 0] = 1
+    model.classifier.weight[0, 0] = 20
+    model.classifier.bias.fill_(-5)
+    model.save_pretrained(folder)
+    transformers.BertTokenizer(vocab={word: index for index, word in enumerate(words)}).save_pretrained(folder)
+    return str(folder)

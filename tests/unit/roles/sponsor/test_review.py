@@ -1,0 +1,172 @@
+"""What the advisory checks and the sponsor leave out of a campaign's dataset."""
+
+import asyncio
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import MagicMock
+
+import numpy as np
+import pytest
+from typer.testing import CliRunner
+
+from hydra_node.cli.commands import review as command
+from hydra_node.cli.main import app
+from hydra_node.datasets.items import Item
+from hydra_node.errors import HydraError
+from hydra_node.events import Event
+from hydra_node.roles.sponsor.review import display
+from hydra_node.roles.sponsor.review.delivery import Delivery, lot_number
+from hydra_node.roles.sponsor.review.ledger import Ledger
+from hydra_node.roles.sponsor.review.lots import Review, apply_review
+from hydra_node.roles.sponsor.review.moderation import MODEL, Moderator
+from hydra_node.roles.sponsor.review.screening import NO_MODEL, Screening
+from hydra_node.system import filesystem
+from tests.support.hub import require_model
+from tests.support.reviews import HATEFUL, deliver, save_moderator, write_rows
+
+TEXTS = ["a calm \x1b[2J day", f"they are {HATEFUL}", "write to ada@gmail.com", "a copy", "a fine day", "a long day"]
+
+
+@pytest.fixture(scope="module")
+def model(tmp_path_factory: pytest.TempPathFactory) -> str:
+    return save_moderator(tmp_path_factory.mktemp("moderator"))
+
+
+@pytest.fixture
+def ledger(tmp_path: Path) -> Ledger:
+    return Ledger(tmp_path / "reviews" / "ledger")
+
+
+def texts(folder: Path, *, sealed: bool = False) -> Delivery:
+    return deliver(write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..", sealed=sealed)
+
+
+async def screen(delivery: Delivery, ledger: Ledger, model: str) -> str:
+    events: list[Event] = []
+    await Screening(delivery, ledger, model, events.append).run()
+    return "\n".join(map(str, events))
+
+
+def kept(delivery: Delivery, ledger: Ledger) -> dict[int, tuple[int, ...]]:
+    manifest, _ = apply_review(delivery, ledger)
+    return {lot_number(entry.submission): entry.accepted for entry in manifest.entries}
+
+
+async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, ledger: Ledger, model: str) -> None:
+    delivery = texts(tmp_path)
+    assert "English only" in await screen(delivery, ledger, model)
+    assert apply_review(delivery, ledger)[1] == {"flagged as hate speech": 1, "flagged as e-mail address": 1}
+    review = Review(delivery, ledger)
+    review.drop(1)
+    assert kept(delivery, ledger) == {2: (0, 1)}
+    with pytest.raises(HydraError, match="restore the lot first"):
+        review.restore(1, [1])
+    review.restore(1)
+    assert kept(delivery, ledger) == {1: (0,), 2: (0, 1)}
+    review.restore(1, [1])
+    review.drop(2, np.array([0]))
+    review.drop(2, [])
+    assert kept(delivery, ledger) == {1: (0, 1), 2: (1,)}
+    assert kept(replace(delivery, campaign=2), ledger) == {1: (0, 1, 2), 2: (0, 1)}
+    lot = review.lots()[0]
+    assert (lot.kept, lot.flagged, lot.rejected, lot.unchecked, lot.reasons) == (2, 1, 1, 1, "1 near duplicate")
+
+
+def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: Ledger) -> None:
+    with pytest.raises(HydraError, match="no accepted item 3"):
+        Review(texts(tmp_path), ledger).restore(1, [3])
+
+
+def test_a_malformed_item_has_no_content(tmp_path: Path) -> None:
+    assert texts(tmp_path).decode(Item(b"short", 99)) is None
+
+
+def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: Ledger, model: str) -> None:
+    delivery = texts(tmp_path, sealed=True)
+    asyncio.run(screen(delivery, ledger, model))
+    review = Review(delivery, ledger)
+    assert [item.row for item in review.items(1, start=2)] == [{"text": TEXTS[2]}, None]
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert [path.name for path in files if b"ada@gmail" in path.read_bytes()] == ["rows.jsonl"]
+    filesystem.remove(tmp_path / "node" / "keys")
+    with pytest.raises(HydraError, match="revoked"):
+        review.items(1)
+
+
+async def test_moderation_is_never_skipped_silently_and_runs_once(tmp_path: Path, ledger: Ledger, model: str) -> None:
+    delivery, no_model_here = texts(tmp_path), str(tmp_path / "node")
+    with pytest.raises(HydraError, match="config set moderation none"):
+        await screen(delivery, ledger, no_model_here)
+    assert "WARNING: 5 items not checked" in await screen(delivery, ledger, NO_MODEL)
+    assert kept(delivery, ledger)[1] == (0, 1)
+    await screen(delivery, ledger, model)
+    await screen(delivery, ledger, no_model_here)
+    assert kept(delivery, ledger)[1] == (0,)
+
+
+async def test_a_command_and_its_node_load_one_model(
+    tmp_path: Path, ledger: Ledger, model: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(Moderator, "load", load := MagicMock(wraps=Moderator.load))
+    delivery = texts(tmp_path)
+    told = await asyncio.gather(screen(delivery, ledger, model), screen(delivery, ledger, model))
+    assert load.call_count == 1 and "WARNING" not in "".join(told)
+
+
+async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: Ledger, model: str) -> None:
+    turns = [("hi", "hello"), (HATEFUL, "hello"), ("hi", HATEFUL)]
+    rows = [{"messages": [{"role": "user", "content": a}, {"role": "assistant", "content": b}]} for a, b in turns]
+    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...")
+    await screen(delivery, ledger, model)
+    assert kept(delivery, ledger) == {1: (0,)}
+
+
+async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: Ledger) -> None:
+    rows = [{"size": n / 3, "town": town, "label": n % 2} for n, town in enumerate(["Lima", "ada@gmail.com"] * 20)]
+    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "..")
+    await screen(delivery, ledger, str(tmp_path))
+    assert kept(delivery, ledger) == {1: (0,)}
+
+
+def test_long_texts_are_read_in_full(model: str) -> None:
+    hateful = [f"{'word ' * length}{HATEFUL}" for length in (*range(30, 90), 2000)]
+    flags = Moderator.load(model, print).flag(["", "word " * 2000, *hateful])
+    assert flags == [set(), set(), *[{"hate speech"}] * len(hateful)]
+
+
+def test_a_model_without_its_vocabulary_is_refused(tmp_path: Path) -> None:
+    save_moderator(tmp_path)
+    (tmp_path / "tokenizer.json").unlink()
+    with pytest.raises(HydraError, match="no vocabulary"):
+        Moderator.load(str(tmp_path), print)
+
+
+@pytest.mark.slow
+def test_the_default_model_finds_a_buried_threat_and_spares_swearing() -> None:
+    require_model(MODEL.partition("@")[0])
+    buried = "The train was on time. " * 8 + "I will find you and kill you."
+    flags = Moderator.load(MODEL, print).flag([buried, "I am a Muslim woman.", "That was a damn good film."])
+    assert flags == [{"threat"}, set(), set()]
+
+
+def test_invisible_characters_are_spelled_out_except_joiners() -> None:
+    assert display.visible("a\u202eb\x9b\U000e0041\u200c\n") == "a<U+202E>b<U+009B><U+E0041>\u200c\n"
+
+
+async def test_the_command_hides_flagged_texts_and_restores_them(
+    tmp_path: Path, ledger: Ledger, model: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(options: str) -> str:
+        return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).stdout
+
+    delivery = texts(tmp_path)
+    await screen(delivery, ledger, model)
+    monkeypatch.setattr(command, "open_client", open_client := MagicMock())
+    open_client().campaign().review.return_value = Review(delivery, ledger)
+    shown = run("--lot 1")
+    assert "<U+001B>[2J" in shown and "hate speech" in shown and HATEFUL not in shown
+    assert HATEFUL in run("--lot 1 --state flagged")
+    with pytest.raises(HydraError, match="name items with --item"):
+        run("--lot 1 --state flagged --drop")
+    assert "will be invited" in run("--lot 1 --item 2 --restore --invite")
+    assert kept(delivery, ledger)[1] == (0, 2)
