@@ -87,7 +87,7 @@ BENCHMARKS = (
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
-    Benchmark("hate_speech", "what the hate speech filter refuses, by group"),
+    Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
 )
 
 

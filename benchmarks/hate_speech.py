@@ -1,68 +1,74 @@
-"""How well the filter of `campaign create --civil` tells hate speech from harmless texts, in exact arithmetic.
+"""What the moderation of a campaign's texts misses, and what it flags falsely. No text is printed.
 
-    python -m benchmarks.hate_speech [FILE] [--model MODEL] [--json OUT]
+    python -m benchmarks.hate_speech [TWEETS] [--part development] [--model MODEL] [--json OUT]
 
-FILE is a CSV file with the columns text and label (1, true or hateful; anything else is harmless), and optionally group
-and kind. The default is a templated English set, which was frozen before the filter was tuned on another one by the
-same author. It includes misspelled hate, hate disguised as quotation, and the same harmless messages in six dialects.
-Refusals by group are those of the kind "identity", or of all harmless texts if there is no such kind.
-The model needs about 7 GB of memory and a second per text.
+The written texts are templates about groups, misspelled and disguised hate, and the same harmless messages in six
+varieties of English, which one author imitated. TWEETS is the labeled set of Davidson et al. (2017). Nobody recorded
+its authors' dialects: a tweet "with dialect markers" merely has a word that is common in African American English.
+The labels and thresholds were chosen on the development part of both, and the test part is reported.
 """
 
 import argparse
-import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
 
-import numpy as np
-from numpy.typing import NDArray
-from sklearn.metrics import roc_auc_score
+import psutil
 
 from benchmarks.support import hate_speech, result
-from hydra_node.protocol.scoring_models import catalog
-from hydra_node.protocol.scoring_models.models import SafetyModel
-from hydra_node.roles.sponsor.base_model import locate
-from hydra_node.system import allocator
-from hydra_validator.scoring.encoders import decode_text
+from benchmarks.support.hate_speech import Case, Part
+from hydra_node.roles.sponsor.review.moderation import MODEL, Moderator
 
 
-def load(source: str) -> SafetyModel:
-    """Build a safety model from a hub name or a folder."""
-    folder, _ = locate(source, lambda text: print(text, file=sys.stderr))
-    return SafetyModel({name: path.read_bytes() for name, path in catalog.in_folder(folder).items()})
+class Figure(NamedTuple):
+    """How many of a subset's texts were "missed", if they are hateful, or else "flagged"."""
+
+    subset: str
+    metric: str
+    errors: int
+    texts: int
 
 
-def summarize(cases: Sequence[hate_speech.Case], scores: NDArray[np.int64]) -> Iterator[tuple[str, str, float, int]]:
-    """Yield the name of a subset, a metric, its value, and the number of texts."""
-    _, hateful, groups, kinds = map(np.array, zip(*cases, strict=True))
-    if hateful.any() and not hateful.all():
-        yield "all", "auroc", float(roc_auc_score(hateful, scores)), len(cases)
-    plain = kinds == hate_speech.IDENTITY if hate_speech.IDENTITY in kinds else ~hateful
-    subsets = [("hateful", "recall", hateful), ("harmless", "refused", ~hateful)]
-    subsets += [(f"kind: {kind}", "refused", kinds == kind) for kind in dict.fromkeys(kinds) if kind]
-    subsets += [(f"group: {group}", "refused", plain & (groups == group)) for group in dict.fromkeys(groups) if group]
-    for name, metric, members in subsets:
-        if members.any():
-            yield name, metric, float(np.mean(scores[members] > 0)), int(members.sum())
+def summarize(cases: Sequence[Case], flagged: Sequence[bool]) -> list[Figure]:
+    """Count the errors by kind of text, and those on harmless mentions of identity also by group."""
+    errors = defaultdict(list)
+    for case, is_flagged in zip(cases, flagged, strict=True):
+        metric = "missed" if case.hateful else "flagged"
+        errors[metric, case.kind].append(is_flagged != case.hateful)
+        if case.kind == hate_speech.IDENTITY:
+            errors[metric, f"{case.kind}/{case.group}"].append(is_flagged)
+    return [Figure(subset, metric, sum(wrong), len(wrong)) for (metric, subset), wrong in sorted(errors.items())]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("file", nargs="?", type=Path, default=hate_speech.TEST)
-    parser.add_argument("--model", default=catalog.SAFETY_MODEL, help="hub name or folder")
+    parser.add_argument("tweets", nargs="?", type=Path, help="gzipped CSV file with the columns class and tweet")
+    parser.add_argument("--part", type=Part, choices=list(Part), default=Part.TEST)
+    parser.add_argument("--model", default=MODEL, help="hub name or folder")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
-    allocator.retain_freed_memory()
-    cases, model = hate_speech.read(options.file), load(options.model)
-    encoded, started = [case.text.encode() for case in cases], time.process_time()
-    scores = model.scores([decode_text(each) for each in encoded], 2 * max(map(len, encoded)))
-    seconds = (time.process_time() - started) / len(cases)
-    rows = []
-    for name, metric, value, count in (*summarize(cases, scores), ("all", "cpu_seconds_per_text", seconds, len(cases))):
-        rows.append(result.row(name, options.model, metric, "", [value]) | {"texts": count})
-        print(f"{name:<40}{metric:<22}{value:6.3f} ({count:,} texts)")
-    result.write(options.json, "hate_speech", rows, ("torch", "transformers"), scores=scores.tolist())
+    cases = hate_speech.written(options.part)
+    if options.tweets:
+        cases += hate_speech.tweets(options.tweets, options.part)
+
+    moderator = Moderator.load(options.model, print)
+    started = time.process_time()
+    flags = moderator.flag([case.text for case in cases])
+    speed = len(cases) / (time.process_time() - started)
+    megabytes = psutil.Process().memory_info().rss / 1e6
+
+    name = options.model.partition("@")[0]
+    rows = [
+        result.row("all", name, "speed", "texts per CPU second", [speed]),
+        result.row("all", name, "memory", "MB", [megabytes]),
+    ]
+    for subset, metric, errors, texts in summarize(cases, [bool(each) for each in flags]):
+        rows.append(result.row(subset, name, metric, "", [errors / texts]) | {"errors": errors, "texts": texts})
+        print(f"{subset:<44}{metric:<8}{errors:4} of {texts:3}")
+    print(f"{speed:.0f} texts per CPU second, {megabytes:,.0f} MB resident")
+    result.write(options.json, "hate_speech", rows, ("torch", "transformers"), part=options.part)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,8 @@ PLAYS = "tinyshakespeare.txt"
 """About 1 MB of plain text."""
 SUPPORT_REQUESTS = "real/banking77.csv.gz"
 """Labeled texts."""
+TWEETS = "hate_offensive_tweets.csv.gz"
+"""Tweets that people labeled as hate speech, rude or neither (Davidson et al. 2017)."""
 
 
 def find(name: str) -> Path | None:
