@@ -39,6 +39,7 @@ from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.inviting import invite_once
+from hydra_node.roles.sponsor.review.ledger import Ledger
 
 MIN_DEFAULT_ITEMS = 100
 
@@ -75,7 +76,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     )
     resumed = resume_opening(session, key)
     if resumed:
-        invite_once(client, resumed, invited, session.report)
+        _invite(session, resumed, key, invited, session.report)
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
@@ -92,7 +93,13 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(session, policy, examples)
+    ledger = Ledger.of(session.config.home, client)
+    marked = ledger.invitees(client.address)
+    if marked:
+        session.note(f"it invites the contributors that you marked in a review: {', '.join(marked)}")
     _confirm(session, policy, offer, terms, price)
+    # Tied to this request, the marks are found again after a crash, and repeating an older request leaves them alone.
+    ledger.add_invitees(client.address, marked, key)
 
     async def open_and_follow(report: Listener) -> int:
         node = Node(session)
@@ -101,11 +108,20 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
             published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
             number = await sponsor.open_campaign(published, offer, terms, key=key)
-            await asyncio.to_thread(invite_once, client, number, invited, report)
+            await asyncio.to_thread(_invite, session, number, key, invited, report)
             await follow(sponsor, node, report, number, wait=wait)
         return number
 
     return session.run(open_and_follow)
+
+
+def _invite(session: Session, number: int, key: str, named: Sequence[str], report: Listener) -> None:
+    """Invite those whom the request `key` names, and those who were marked in a review when it was confirmed."""
+    client = session.signer
+    ledger = Ledger.of(session.config.home, client)
+    marked = ledger.invitees(client.address, key)
+    invite_once(client, number, list(dict.fromkeys([*named, *marked])), report)
+    ledger.remove_invitees(client.address, marked)
 
 
 def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
