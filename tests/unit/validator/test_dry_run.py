@@ -108,7 +108,7 @@ def test_a_table_row_has_only_one_encoding(tmp_path: Path, size: float, color: b
     """Otherwise copies could differ in ways that vanish from the dataset."""
     (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
     found = LocalCampaign.from_file(tmp_path / "a.csv", ReadOptions(), print)
-    forged = replace(found.reference[0], features=struct.pack("<f64s", size, color))
+    forged = replace(found.reference[0], features=struct.pack("<f192s", size, color))
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
 
 
