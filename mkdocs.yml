@@ -60,6 +60,7 @@ nav:
       - how-to/python.md
       - how-to/custom-model.md
       - how-to/sponsor-a-job.md
+      - how-to/review.md
       - how-to/run-a-validator.md
       - how-to/pytorch-loop.md
       - how-to/reproducible-training.md

@@ -1,6 +1,8 @@
 """What the advisory checks and the sponsor leave out of a campaign's dataset."""
 
 import asyncio
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 from unittest.mock import MagicMock
@@ -70,6 +72,21 @@ async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, led
     assert kept(replace(delivery, campaign=2), ledger) == {1: (0, 1, 2), 2: (0, 1)}
     lot = review.lots()[0]
     assert (lot.kept, lot.flagged, lot.rejected, lot.unchecked, lot.reasons) == (2, 1, 1, 1, "1 near duplicate")
+
+
+@pytest.mark.slow
+def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: Ledger) -> None:
+    delivery = texts(tmp_path)
+    ledger.add_delivery(delivery)
+    script = """
+import pathlib, psutil, sys
+from hydra_node.roles.sponsor.review.lots import Ledger, Review
+ledger = Ledger(pathlib.Path(sys.argv[1]))
+Review(ledger.delivery(1), ledger).drop(1)
+psutil.Process().kill()
+"""
+    subprocess.run([sys.executable, "-c", script, ledger.path], check=False)
+    assert kept(delivery, ledger) == {2: (0, 1)}
 
 
 def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: Ledger) -> None:

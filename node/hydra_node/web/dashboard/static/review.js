@@ -4,6 +4,7 @@ import { facts, h, nothing, show, table, tile } from "./dom.js";
 import { account, count } from "./format.js";
 
 const KEY_NAME = "review-key";
+const LONG_TEXT_CHARACTERS = 300;
 const STATES = { kept: "In the dataset", flagged: "Flagged", dropped: "Dropped", rejected: "Rejected" };
 
 /** Move the key of the link for sponsors from the address bar into this origin's storage. */
@@ -23,14 +24,21 @@ const contributor = ({ contributor: address }) => account(`${address.slice(0, 6)
 function cell({ name, text, png }) {
   if (png) return h("img", { src: `data:image/png;base64,${png}`, alt: name });
   const content = h("div", { class: "content", dir: "auto" }, document.createTextNode(text));
-  return h("div", { class: "cell" }, h("span", { class: "quiet" }, name), content);
+  return [h("span", { class: "quiet" }, name), content];
 }
 
 function contents(item) {
   if (item.cells.length === 0) return nothing("Its content is not available.");
-  const cells = item.cells.map(cell);
+  const cells = h("div", { class: "cells" }, item.cells.map(cell));
   if (!item.is_sensitive) return cells;
   return h("details", { id: `content-${item.index}` }, h("summary", {}, "Show the content"), cells);
+}
+
+/** Return the class that sets the width of these items' cards. */
+function layout(items) {
+  const cells = items.flatMap((item) => item.cells);
+  if (cells.some((each) => each.png)) return "pictures";
+  return cells.some((each) => each.text.length > LONG_TEXT_CHARACTERS) ? "long" : "";
 }
 
 /** One view of a review, which lasts until `signal` is aborted. `query` selects the lot, the state and the page. */
@@ -146,7 +154,6 @@ export class ReviewPage {
     const lot = lots.find((each) => each.number === Number(this.#query.get("lot")));
     const state = this.#query.get("state");
     const title = h("h2", {}, this.#link("All lots", {}), ` › Lot ${lot.number}`);
-    const hasPictures = items.some((item) => item.cells.some((each) => each.png));
     const cards = items.map((item) => this.#item(lot, item));
     return [
       h(
@@ -157,9 +164,7 @@ export class ReviewPage {
         this.#notes(lot),
       ),
       this.#filters(lot, state),
-      cards.length > 0
-        ? h("ul", { class: hasPictures ? "items pictures" : "items" }, cards)
-        : nothing("No items here."),
+      cards.length > 0 ? h("ul", { class: `items ${layout(items)}` }, cards) : nothing("No items here."),
       this.#pager(state ? lot[state] : sizeOf(lot), pageSize),
     ];
   }
