@@ -98,6 +98,12 @@ def test_a_malformed_item_has_no_content(tmp_path: Path) -> None:
     assert texts(tmp_path).decode(Item(b"short", 99)) is None
 
 
+def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: Ledger) -> None:
+    rows = [{"sold": f"2024-03-{day}", "label": day % 2} for day in range(10, 30)]
+    (item,) = Review(deliver(write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
+    assert display.Cell("sold", "2024-03-10 00:00:00") in display.cells(item.row or {})
+
+
 def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: Ledger, model: str) -> None:
     delivery = texts(tmp_path, sealed=True)
     asyncio.run(screen(delivery, ledger, model))

@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import features, items, sealing
+from hydra_node.datasets import dates, features, items, sealing
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
 from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -85,6 +85,11 @@ class Delivery:
         except MalformedSubmissionError:
             return None
         row = features.from_features(self.columns, np.frombuffer(item.features, items.numpy_dtype(schema)), item.label)
+        for column in self.columns:
+            if column.date and row[column.name] is not None:
+                if not dates.EARLIEST <= row[column.name] <= dates.LATEST:
+                    return None
+                row[column.name] = dates.to_datetime(row[column.name])
         return row | {column.name: column.names[item.label] for column in with_role(self.columns, "label")}
 
     def texts(self, item: Item) -> list[str]:
