@@ -16,10 +16,13 @@ from cachetools import TTLCache
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.datasets import items, personal_data
+from hydra_node.datasets import items, personal_data, records
 from hydra_node.datasets.features import encoded_columns
+from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
+from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
+from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.gateway.budget import RelayRefusedError, fits_share
 from hydra_node.web.gateway.relayer import Relayer, UnsignedUpload
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
@@ -43,7 +46,13 @@ class UploadQuery(msgspec.Struct):
     licence: Annotated[str, msgspec.Meta(max_length=200)]
     account: str
     payout: str = ""
+    redemption: Signature = "0x"
     keep_personal_data: bool = False
+
+
+class AdmissionQuery(msgspec.Struct):
+    account: str
+    link_key: str = ""  # the address of an invitation link's key, which is public
 
 
 class SignatureQuery(msgspec.Struct):
@@ -71,6 +80,7 @@ class DataApi:
         return [
             web.get("/data/campaigns", self._campaigns),
             web.get("/data/campaigns/{campaign:[0-9]{1,18}}/examples/{index:[0-9]{1,2}}.jpg", self._example),
+            web.get("/data/campaigns/{campaign:[0-9]{1,18}}/admission", self._admission),
             web.post("/data/submissions", self._upload),
             web.post("/data/submissions/{id}", self._sign),
             web.get("/data/submissions/{id}", self._status),
@@ -91,27 +101,57 @@ class DataApi:
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
         schema = policy.item_schema
+        history = self._relayer.client.history
+        job = job_state(history, number)
+        kind = _shown_kind(policy)
+        examples = self._relayer.examples(policy) if kind else []
         return {
             "title": policy.title,
+            "instructions": policy.instructions,
+            "languages": policy.languages,
             "licences": policy.licences,
             "consent": policy.consent,
             "sealed": policy.sealed,
             "number": number,
-            "kind": item_kind(policy),
+            "kind": kind,
             "shape": schema.shape,
             "labels": schema.class_names,
-            "example_labels": [example.label for example in self._relayer.examples(policy)],
+            "examples": [{"label": each.label, "text": each.text} for each in examples],
+            "wanted_groups": len(policy.wants),
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "min_items": MIN_ITEMS,
             "max_items": _max_items(policy),
-            "reward_wei": str(job_state(self._relayer.client.history, number).reward),
+            "reward_wei": str(job.reward),
+            "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
+            "items_submitted": committed_items(history, number),
+            "pay_seconds": self._relayer.pay_seconds(number),
             "price_wei": policy.price_wei and str(policy.price_wei),
             "seconds": self._relayer.commit_end(number) - self._relayer.now,
         }
 
+    async def _admission(self, request: web.Request) -> web.StreamResponse:
+        """Return the conditions on which an account may submit, or the reason why it may not."""
+        query = _parse(request, AdmissionQuery)
+        asking = (parse_address(query.account), query.link_key and parse_address(query.link_key))
+        history, campaign = self._relayer.client.history, int(request.match_info["campaign"])
+        try:
+            async with self._workers:
+                admission = await asyncio.to_thread(find_admission, history, campaign, *asking)
+        except HydraError as error:
+            return web.json_response({"refusal": str(error)})
+        invitation = admission.invitation
+        return web.json_response(
+            {
+                "invited": invitation is not None,
+                "paid_first": invitation is not None and invitation.paid_first,
+                "room": admission.room,
+                "promised_items": admission.promised_items,
+            }
+        )
+
     async def _example(self, request: web.Request) -> web.StreamResponse:
         policy = self._relayer.open_campaigns().get(int(request.match_info["campaign"]))
-        examples = self._relayer.examples(policy) if policy else []
+        examples = self._relayer.examples(policy) if policy and policy.item_schema.is_picture else []
         index = int(request.match_info["index"])
         if index >= len(examples):
             raise web.HTTPNotFound(text="Image not found.")
@@ -136,8 +176,11 @@ class DataApi:
                         flagged = await asyncio.to_thread(_find_personal_data, found)
                         if flagged:
                             return web.json_response({"personal_data": flagged})
+                    redemption = bytes.fromhex(query.redemption[2:])
                     sender = {"account": account, "payout": payout, "subnet": subnet}
-                    draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, query.licence, **sender)
+                    draft = await asyncio.to_thread(
+                        self._relayer.draft, query.campaign, found, query.licence, redemption=redemption, **sender
+                    )
             finally:
                 self._buffered -= Counter({subnet: len(body)})
         self._hold(draft)
@@ -206,6 +249,11 @@ def item_kind(policy: CampaignPolicy) -> str:
     if schema.is_picture:
         return "photo"
     return "text" if [column.kind for column in encoded_columns(schema.typed_columns())] == ["text"] else ""
+
+
+def _shown_kind(policy: CampaignPolicy) -> str:
+    """Like `item_kind`, but "row" for a table, which the page describes although it cannot collect it."""
+    return "row" if records.is_table(policy.item_schema.typed_columns()) else item_kind(policy)
 
 
 def _max_items(policy: CampaignPolicy) -> int:

@@ -1,4 +1,4 @@
-"""Example photos, which show contributors what a campaign wants.
+"""Example photos, texts and rows, which show contributors what a campaign wants.
 
 They come from the sponsor's public reference set, never from a submission. Its items are raw pixels, so no stranger's
 file reaches an image decoder.
@@ -13,47 +13,50 @@ from typing import NamedTuple
 import numpy as np
 from PIL import Image
 
-from hydra_node.datasets import items
+from hydra_node.datasets import items, records
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12
 MAX_REFERENCE_BYTES = 64 << 20
 THUMBNAIL_SIDE = 192
+MAX_CHARACTERS = 300
 
 _log = logging.getLogger(__name__)
 
 
-class Thumbnail(NamedTuple):
-    """A small JPEG file and the index of its class."""
+class Example(NamedTuple):
+    """The index of an item's class, and the item as a small JPEG file or as a short text."""
 
     label: int
-    image: bytes
+    image: bytes = b""
+    text: str = ""
 
 
-def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Thumbnail]:
-    """Return a campaign's example photos, which are fetched in the background. Until then there are none.
+def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Example]:
+    """Return a campaign's examples, which are fetched in the background. Until then there are none.
 
     A sealed campaign never has any: its reference is likely to be as sensitive as the data that it collects.
     """
     schema = policy.item_schema
-    if policy.sealed or not schema.is_picture or schema.dtype != "u1":
+    if policy.sealed or schema.dtype != "u1":
         return []
-    return cache.load(_read_and_discard, store, policy.reference, items.Schema.of(schema)).value or []
+    # The cache's keys must be hashable, which a schema is not.
+    return cache.load(_read_and_discard, store, policy.reference, schema.canonical_bytes()).value or []
 
 
-def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schema: items.Schema) -> list[Thumbnail]:
+def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schema: bytes) -> list[Example]:
     """Leave no reference on disk, because anybody can open campaigns and no budget covers them."""
     cid = Cid.parse(reference)
     was_stored = store.has(cid)
     try:
-        return _read(ipfs, reference, schema)
+        return _read(ipfs, reference, ItemSchema.from_json(schema))
     except StorageError as error:
         if not store.has(cid):
             raise  # nothing has arrived, so a retry is cheap
@@ -64,7 +67,7 @@ def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schem
             store.discard(cid)
 
 
-def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Thumbnail]:
+def _read(ipfs: IpfsClient, reference: str, schema: ItemSchema) -> list[Example]:
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
     try:
         payload = items.unpack(data, schema=schema)
@@ -76,10 +79,26 @@ def _read(ipfs: IpfsClient, reference: str, schema: items.Schema) -> list[Thumbn
         classes[item.label].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
     chosen = [item for item in in_turns if item is not None][:MAX_EXAMPLES]
-    return [Thumbnail(item.label, _thumbnail(item, schema)) for item in chosen]
+    return [_example(item, schema) for item in chosen]
 
 
-def _thumbnail(item: items.Item, schema: items.Schema) -> bytes:
+def _example(item: items.Item, schema: ItemSchema) -> Example:
+    if schema.is_picture:
+        return Example(item.label, image=_thumbnail(item, schema))
+    columns = schema.typed_columns()
+    if records.is_table(columns):
+        cells = records.decode(columns, item.features).items()
+        text = "\n".join(f"{name}: {_format_cell(cell)}" for name, cell in cells if cell is not None)
+    else:
+        text = item.features.rstrip(b"\0").decode(errors="replace")
+    return Example(item.label, text=text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…")
+
+
+def _format_cell(cell: object) -> str:
+    return f"{cell:g}" if isinstance(cell, float) else str(cell)
+
+
+def _thumbnail(item: items.Item, schema: ItemSchema) -> bytes:
     image = Image.fromarray(np.frombuffer(item.features, np.uint8).reshape(schema.shape))
     image.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
     file = io.BytesIO()

@@ -54,7 +54,7 @@ from hydra_node.roles.contributor.submit import (
 from hydra_node.web.cache import DocumentCache
 from hydra_node.web.gateway import permits
 from hydra_node.web.gateway.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
-from hydra_node.web.gateway.examples import Thumbnail, examples_of
+from hydra_node.web.gateway.examples import Example, examples_of
 
 log = logging.getLogger(__name__)
 
@@ -180,8 +180,8 @@ class Relayer:
                 found[number] = policy
         return found
 
-    def examples(self, policy: CampaignPolicy) -> list[Thumbnail]:
-        """Return the photos that the page may show for a campaign, once they have been fetched."""
+    def examples(self, policy: CampaignPolicy) -> list[Example]:
+        """Return the items that the page may show for a campaign, once they have been fetched."""
         return examples_of(self._references, self._host.store, policy)
 
     def commit_end(self, campaign: int) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
@@ -13,15 +13,21 @@ from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.client.campaign_creation import MIN_DEFAULT_ITEMS
 from hydra_node.datasets.items import Item
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.capacity import LEAST_ROOM
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS
+from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.web.gateway.budget import DAY_SECONDS, Cost, RelayRefusedError
 from hydra_node.web.gateway.relayer import Relayer, UnsignedUpload
+from hydra_node.web.gateway.service import GatewayOptions
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.validator.campaigns import commit_for
-from tests.support.validator.validators import HYDRA, WINDOW, World, eventually, running_world
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow
 AMPLE = Cost(1000 * HYDRA, 10**19, 2**30)
@@ -149,3 +155,27 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.reach(relayer, "revealed")
     assert scene.client.history.find(Revealed, submission_id=own)
+
+
+async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it(scene: Scene) -> None:
+    """The fees are highest for the fewest items wanted, in the least room and in the smallest lots."""
+    wanted = MIN_DEFAULT_ITEMS
+    fee = FEE_ITEMS * (OFFER.reward - OFFER.validator_fee) // wanted
+    terms = replace(TERMS, bond=2 * HYDRA, max_total_items=LEAST_ROOM * wanted, stranger_fee=fee)
+    sponsor = Sponsor(scene.host, scene.world.client("sponsor"), quiet)
+    campaign = await sponsor.open_campaign(await fetch_policy(scene.client, scene.host, scene.campaign), OFFER, terms)
+    form_committee(sponsor.client, campaign)
+    budget = AMPLE._replace(tokens=int(GatewayOptions().relay_budget) * HYDRA)
+
+    def submit(number: int, count: int) -> None:
+        found = [Item(bytes([number, index] * 32), 0) for index in range(count)]
+        sender = {"account": phone(number).address, "payout": "", "subnet": str(number)}
+        accept(relayer, relayer.draft(campaign, found, "CC0-1.0", **sender), number)
+
+    async with Relayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
+        await scene.opened(relayer)
+        for number in range(1, 10):
+            await asyncio.to_thread(submit, number, 12)
+        await scene.reach(relayer, "committed")
+        with pytest.raises(RelayRefusedError, match="no more fees"):
+            await asyncio.to_thread(submit, 10, 40)

@@ -17,6 +17,9 @@ export function mount() {
   on("photos", "change", "add-status", addPhotos);
   on("add-text", "click", "add-status", addTexts);
   on("data-form", "submit", "data-status", submit);
+  on("forget-link", "click", "data-status", () => form.dropLink());
+  addEventListener("hashchange", () => form.followLink()); // a link that opens in this tab does not reload it
+  form.followLink();
   poll(form);
 }
 

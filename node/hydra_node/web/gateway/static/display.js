@@ -1,10 +1,21 @@
 // What the data form and the list of submissions both show.
 
-import { h } from "./dom.js";
+import { at, h } from "./dom.js";
 
-/** Format the local time that is `seconds` from now. */
-export function moment(seconds) {
-  return new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+const MINUTE = 60;
+const HOUR = 3600;
+
+/** Format a waiting time, rounded up: "40 min" or "13 h". */
+export function wait(seconds) {
+  if (seconds > 3 * HOUR) return `${Math.ceil(seconds / HOUR)} h`;
+  return `${Math.max(1, Math.ceil(seconds / MINUTE))} min`;
+}
+
+/** Fill a progress bar, or hide it if there is no goal. */
+export function showProgress(id, value, goal) {
+  at(id).hidden = !goal;
+  at(id).setAttribute("max", String(goal));
+  at(id).setAttribute("value", String(value));
 }
 
 export function preview(item, index) {

@@ -1,14 +1,13 @@
 // The form in which a visitor collects items for a campaign.
 // Its draft is kept in IndexedDB, because phones discard background tabs.
 
-import { tokens } from "./amounts.js";
-import { groupTable, moment, preview } from "./display.js";
-import { at, field, h, reporting, showFacts } from "./dom.js";
-import { charactersIn } from "./items.js";
+import { fetchAdmission, forgetLink, rememberLink, showAdmission } from "./admission.js";
+import { showBrief, showNews } from "./brief.js";
+import { preview, showProgress } from "./display.js";
+import { at, field, h, reporting } from "./dom.js";
 import { get, set } from "./vendor/idb-keyval.js";
 
 const CHOSEN = "hydra-campaign";
-const MAX_LABELS_SHOWN = 12;
 const MAX_ERRORS_SHOWN = 3;
 
 export class Form {
@@ -18,7 +17,21 @@ export class Form {
   campaign;
   /** The items of the chosen campaign's draft. */
   items = [];
+  /** The conditions on which the visitor may submit to it, as last shown. */
+  admission = {};
   #campaigns = [];
+  #invitedTo;
+
+  /** Take an invitation from the address bar, if there is one, and choose its campaign once that is offered. */
+  followLink() {
+    this.#invitedTo = rememberLink() ?? this.#invitedTo;
+  }
+
+  /** Go on without the chosen campaign's invitation. */
+  async dropLink() {
+    forgetLink(this.campaign.number);
+    await this.#refresh();
+  }
 
   /** Return the key under which a campaign's draft is stored. */
   draftKey({ number, shape } = this.campaign) {
@@ -33,36 +46,46 @@ export class Form {
   /** Offer the gateway's open campaigns. */
   async offer({ chain, campaigns: all }) {
     const campaigns = all.filter((each) => each.kind);
+    campaigns.sort((a, b) => Number(a.kind === "row") - Number(b.kind === "row")); // the page cannot collect rows
     this.chain = chain;
     this.#campaigns = campaigns;
     const none = "No campaign is collecting photos or texts right now. New work appears here by itself.";
     const others = all.length > campaigns.length ? " Others want files, which need the command line." : "";
     at("data-note").textContent = campaigns.length ? "" : none + others;
     at("data").hidden = !campaigns.length;
-    const menu = at("campaign");
-    menu.hidden = campaigns.length < 2;
-    this.#showExamples();
+    this.#fillMenu();
+    const invited = campaigns.findIndex((each) => each.number === this.#invitedTo);
+    if (invited >= 0) {
+      field("campaign").value = String(invited);
+      this.#invitedTo = undefined;
+    }
+    const selected = campaigns[Number(field("campaign").value)];
+    if (selected && selected.number !== this.campaign?.number) await this.choose();
+    else await this.#refresh();
+  }
 
+  #fillMenu() {
+    const menu = at("campaign");
+    menu.hidden = this.#campaigns.length < 2;
     // Replacing the options would close a menu that the visitor has opened.
-    const numbers = campaigns.map((each) => each.number).join();
-    if (numbers === menu.dataset.numbers) return;
-    menu.dataset.numbers = numbers;
+    const numbers = this.#campaigns.map((each) => each.number);
+    if (numbers.join() === menu.dataset.numbers) return;
+    menu.dataset.numbers = numbers.join();
     const chosen = this.campaign?.number ?? Number(localStorage.getItem(CHOSEN));
-    const index = campaigns.findIndex((each) => each.number === chosen);
-    const titles = campaigns.map((each) => each.title);
-    menu.replaceChildren(...options(titles, index));
-    if (campaigns.length && (index < 0 || !this.campaign)) await this.choose();
+    const titles = this.#campaigns.map((each) => each.title);
+    menu.replaceChildren(...options(titles, numbers.indexOf(chosen)));
   }
 
   /** Show the campaign that the menu selects, with its draft. */
   async choose() {
     this.campaign = this.#campaigns[Number(field("campaign").value)];
     localStorage.setItem(CHOSEN, this.campaign.number);
-    showTerms(this.campaign, this.chain.currency);
+    this.admission = {};
+    showBrief(this.campaign);
     showControls(this.campaign);
-    this.#showExamples();
     this.items = (await get(this.draftKey())) ?? [];
     this.#showItems();
+    await this.#refresh();
   }
 
   /** Replace the draft's items. */
@@ -83,7 +106,7 @@ export class Form {
       try {
         const item = await convert(source, campaign.shape);
         if (this.campaign !== campaign) break; // the visitor chose another one meanwhile
-        const most = campaign.max_items;
+        const most = this.#mostItems();
         if (this.items.length >= most) throw new Error(`A submission has at most ${most} items.`);
         this.items.push({ ...item, label });
       } catch (error) {
@@ -104,26 +127,35 @@ export class Form {
     await this.keep([...this.items, ...items.filter((item) => !present.has(content(item)))]);
   }
 
-  /** Show the chosen campaign's example photos, which the gateway may get later than its terms. */
-  #showExamples() {
+  /** Show the latest state of the chosen campaign, and of the visitor's invitation to it. */
+  async #refresh() {
     const latest = this.#campaigns.find((each) => each.number === this.campaign?.number);
-    const { number, labels, example_labels: examples = [] } = latest ?? {};
-    const key = `${number} ${examples}`;
-    if (key === at("examples").dataset.key) return;
-    at("examples").dataset.key = key;
-    const entries = examples.map((label, index) => {
-      const src = `/data/campaigns/${number}/examples/${index}.jpg`;
-      return h("li", {}, h("img", { src, alt: `Example ${index + 1}` }), labels[label]);
-    });
-    at("examples").replaceChildren(...entries);
+    if (!latest) return;
+    showNews(latest, this.chain.currency);
+    const admission = await fetchAdmission(this.chain, latest.number);
+    if (latest.number !== this.campaign.number) return; // the visitor chose another one meanwhile
+    this.admission = admission;
+    showAdmission(latest.number, admission);
+    this.#showCount();
+  }
+
+  #mostItems() {
+    return Math.min(this.campaign.max_items, this.admission.room ?? Infinity);
   }
 
   #showItems() {
-    const { min_items: least, max_items: most } = this.campaign;
     at("items").replaceChildren(...this.items.map((item, index) => this.#entry(item, index)));
-    at("count").textContent = `${this.items.length} added. Submit ${least} to ${most} at once.`;
-    at("finish").hidden = !this.items.length;
-    field("submit").disabled = this.items.length < least;
+    this.#showCount();
+  }
+
+  #showCount() {
+    const [count, least, most] = [this.items.length, this.campaign.min_items, this.#mostItems()];
+    const next = count < least ? `Add ${least - count} more to submit.` : `You can submit up to ${most}.`;
+    at("count").textContent = `${count} added. ${next}`;
+    showProgress("count-progress", count, least);
+    at("collect").hidden = this.campaign.kind === "row" || Boolean(this.admission.refusal);
+    at("finish").hidden = !count;
+    field("submit").disabled = count < least || count > most;
   }
 
   #entry(item, index) {
@@ -144,32 +176,9 @@ function options(names, chosen = 0) {
   return names.map((name, value) => h("option", { value, selected: value === chosen }, name));
 }
 
-/** Show what a campaign wants and pays. */
-function showTerms(campaign, currency) {
-  const { kind, shape, labels, price_wei: price } = campaign;
-  const wantsPhotos = kind === "photo";
-  at("data-title").replaceChildren(wantsPhotos ? "Take photos" : "Write texts", h("bdi", {}, campaign.title));
-  const reward = h("strong", { class: "good" }, tokens(campaign.reward_wei, currency));
-  at("offer").replaceChildren(reward, `, shared by quality. Open until ${moment(campaign.seconds)}.`);
-  at("seen-by").textContent = campaign.sealed
-    ? "This gateway, the validators and the sponsor will see your items."
-    : "Anyone can see your items after the deadline.";
-
-  const unlisted = labels.length - MAX_LABELS_SHOWN;
-  const facts = {
-    Wanted: wantsPhotos
-      ? `Photos, scaled to ${shape[1]} × ${shape[0]} pixels`
-      : `Texts of up to ${charactersIn(shape[0])} characters`,
-    Labels: labels.slice(0, MAX_LABELS_SHOWN).join(", ") + (unlisted > 0 ? ` and ${unlisted} more` : ""),
-    Pay: price && `Up to ${tokens(price, currency)} an item, plus any extra pay`,
-  };
-  showFacts("wanted", facts);
-  const extraPay = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
-  const caption = "Most wanted (rare items also score higher)";
-  at("groups").replaceChildren(groupTable(caption, campaign.groups, "Extra pay", extraPay));
-}
-
-function showControls({ kind, labels, licences, consent }) {
+function showControls({ number, kind, labels, licences, consent }) {
+  at("by-command").hidden = kind !== "row";
+  at("command").textContent = `hydra-node data submit --campaign ${number} --file rows.csv`;
   at("label").replaceChildren(...options(labels));
   at("licence").replaceChildren(...options(licences));
   at("label-field").hidden = !labels.length;

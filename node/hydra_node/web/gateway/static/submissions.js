@@ -1,7 +1,8 @@
 // The visitor's submissions. They are kept in IndexedDB, with a copy of their items until the gateway confirms them.
 
+import { linkKey, requireAsShown } from "./admission.js";
 import { tokens } from "./amounts.js";
-import { groupTable, moment, preview } from "./display.js";
+import { groupTable, preview, wait } from "./display.js";
 import { at, field, h, reporting } from "./dom.js";
 import { encode } from "./items.js";
 import { askAboutPersonalData, Choice } from "./personal.js";
@@ -23,6 +24,7 @@ const STAGES = {
   unknown: "The gateway has no record of this submission.",
   offline: "The gateway does not answer. Trying again …",
 };
+const STEPS = ["queued", "committed", "revealed", "scored"]; // and then it is paid
 const LOST = ["failed", "unknown"]; // stages from which the items can be submitted again
 const UNCONFIRMED = ["queued", "committed", "offline", ...LOST];
 const REASONS = {
@@ -75,6 +77,7 @@ async function upload(form, query, items) {
  */
 export async function submit(form) {
   const { number, title, labels, licences, groups } = form.campaign;
+  const shown = form.admission;
   const sent = [...form.items];
   const draft = form.draftKey();
   const signer = contributor(form.chain);
@@ -82,8 +85,10 @@ export async function submit(form) {
   at("data-status").textContent = "Uploading …";
   try {
     const licence = licences[field("licence").value];
-    const query = { campaign: number, licence, account: signer.address, payout: signer.payout };
+    const redemption = await signer.signRedemption(number, linkKey(number));
+    const query = { campaign: number, licence, account: signer.address, payout: signer.payout, redemption };
     const { id, ...values } = await upload(form, query, sent);
+    requireAsShown(shown, values);
     at("data-status").textContent = "Signing …";
     const signatures = { signature: await signer.signCommit(number, values), permit: await signer.signPermit() };
     // Recorded first: the gateway may accept the submission even if its answer is lost.
@@ -157,6 +162,7 @@ function article(form, submission) {
     "article",
     {},
     h("h3", {}, submission.title),
+    progress(submission.status),
     h("p", {}, summary(submission)),
     canRestore(form, submission) && h("button", { type: "button", click: retry }, "Try again with these items"),
     acceptance(submission),
@@ -164,10 +170,16 @@ function article(form, submission) {
   );
 }
 
+function progress({ stage, paid }) {
+  if (paid || !STEPS.includes(stage)) return null;
+  return h("progress", { "aria-label": "Steps until the pay", value: STEPS.indexOf(stage) + 1, max: STEPS.length + 1 });
+}
+
 function summary({ to, items, status }) {
-  const { stage, scores, fault, seconds, error } = status;
+  const { stage, scores, fault, pay_seconds: seconds, error } = status;
   if (stage === "failed" && error) return `The gateway could not submit this: ${error}`;
-  if (!scores) return STAGES[stage] + (stage === "committed" ? ` Scoring starts at ${moment(seconds)}.` : "");
+  const isAwaited = STEPS.includes(stage) && seconds;
+  if (!scores) return STAGES[stage] + (isAwaited ? ` Results and pay in about ${wait(seconds)}.` : "");
   const accepted = scores.filter(Boolean).length;
   return `${accepted} of ${items.length} accepted${fault && ` (${fault})`}. ${pay(status, to)}`;
 }
