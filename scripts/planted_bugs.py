@@ -126,6 +126,8 @@ RULES = {
     "SubmissionRegistry": {
         "fee + _terms[jobId].bond": "_terms[jobId].bond",
         "(number ** 4 - (number - 1) ** 4)": "1",
+        "entry.usedItems += lot.itemCount;": "",
+        "taken.hasStranger = true;": "",
         "_useNonce(contributor)": "nonces(contributor)",
         "if (!job.hasWork) escrow.recordWork(jobId);": "",
         "if (block.timestamp < revealEnd) ": "",

@@ -118,3 +118,19 @@ def test_interrupt_during_rpc_outage_exits_promptly(tmp_path: Path) -> None:
     finally:
         run_in(tmp_path, "devnet", "down")
     assert chain.returncode == 0
+
+
+def test_a_link_is_made_used_and_listed(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
+    invite = ("campaign", "invite", campaign, "--wallet", "sponsor")
+    made = json.loads(hydra(*invite, "--max-items", "50", "--json").stdout)
+    command = ("data", "submit", "--campaign", campaign, "--file", save(tmp_path / "own.npz", 400, 430), "--invitation")
+    pasted = hydra(*command, made["link"])
+    assert "save the link in a file" in pasted.stderr and made["link"] not in pasted.stderr
+    (tmp_path / "link.txt").write_text(made["link"] + "\n")
+    with started(home, *command, str(tmp_path / "link.txt")) as contributor:
+        until(contributor.stdout, "committed")
+    assert "no unused invitation" in hydra(*invite, made["key"], "--revoke").stderr
+    shown = hydra("campaign", "show", campaign).stdout
+    for expected in (made["key"], "items wanted: 100", "items submitted: 30", "pay expected: ", "8 x 8"):
+        assert expected in shown
+    assert "dtype" not in shown

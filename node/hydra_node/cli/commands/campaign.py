@@ -191,6 +191,7 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
     fields["instructions"] = " ".join(policy.instructions.split()) or None
+    fields["languages"] = policy.languages or None
     fields["columns"] = []
     for column in policy.item_schema.typed_columns():
         text = f"{column.name!r}: {column.describe()}"

@@ -14,6 +14,7 @@ import numpy as np
 from PIL import Image
 
 from hydra_node.datasets import items, records
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
@@ -87,15 +88,18 @@ def _example(item: items.Item, schema: ItemSchema) -> Example:
         return Example(item.label, image=_thumbnail(item, schema))
     columns = schema.typed_columns()
     if records.is_table(columns):
-        cells = records.decode(columns, item.features).items()
-        text = "\n".join(f"{name}: {_format_cell(cell)}" for name, cell in cells if cell is not None)
+        cells = records.decode(columns, item.features)
+        filled = [column for column in columns if cells.get(column.name) is not None]
+        text = "\n".join(f"{column.name}: {_format_cell(column, cells[column.name])}" for column in filled)
     else:
         text = item.features.rstrip(b"\0").decode(errors="replace")
     return Example(item.label, text=text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…")
 
 
-def _format_cell(cell: object) -> str:
-    return f"{cell:g}" if isinstance(cell, float) else str(cell)
+def _format_cell(column: Column, cell: object) -> str:
+    if not isinstance(cell, float):
+        return str(cell)
+    return str(np.datetime64(int(cell), "s")) if column.date else f"{cell:g}"
 
 
 def _thumbnail(item: items.Item, schema: ItemSchema) -> bytes:

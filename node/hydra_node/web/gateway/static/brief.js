@@ -42,7 +42,7 @@ export function showNews(campaign, currency) {
   at("offer").replaceChildren(h("strong", { class: "good" }, pay), times);
   showProgress("campaign-progress", submitted, wanted);
   const surplus = submitted >= wanted ? " With more, the pay is shared." : "";
-  showText("campaign-count", wanted ? `${submitted} of ${wanted} wanted items are in.${surplus}` : "");
+  showText("campaign-count", wanted ? `The campaign has ${submitted} of ${wanted} items.${surplus}` : "");
 }
 
 /** Return the groups that the sponsor has named or, without any, the classes of which it has far fewer than of others. */

@@ -5,6 +5,11 @@ import { at, h } from "./dom.js";
 const MINUTE = 60;
 const HOUR = 3600;
 
+/** Format the local time that is `seconds` from now. */
+export function moment(seconds) {
+  return new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+}
+
 /** Format a waiting time, rounded up: "40 min" or "13 h". */
 export function wait(seconds) {
   if (seconds > 3 * HOUR) return `${Math.ceil(seconds / HOUR)} h`;
