@@ -6,13 +6,15 @@ items are from each other.
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self
 
 import numpy as np
 from sklearn.ensemble import IsolationForest
 
-from hydra_validator.scoring.evidence import percentile, select_junk
+from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.linalg import multiply
 from hydra_validator.scoring.neighbors import nearest, typical_distance
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
@@ -28,6 +30,8 @@ _CLASS_REACH = 1.12  # of the typical distance within a class
 _REMOTE_IN_ABSENT_GROUP, _REMOTE_OFF_TOPIC = 0.5, 0.8
 _MARGIN = 1.05  # beyond the reference's own outliers
 _KNOWN_CLASS = 10  # reference items
+_WEAK_AFFINITY = 0.45  # of the usual one; absent groups keep more than half of it
+_WEAK_IN_ABSENT_GROUP, _WEAK_OFF_TOPIC = 0.3, 0.7  # the first is in addition to the reference's own rate
 _SAMPLE, _NOISE_ROWS = 1024, 64
 
 
@@ -85,6 +89,43 @@ class AnomalyDetector:
 
 
 @dataclass(frozen=True, slots=True)
+class Affinity:
+    """How much an embedding has in common with a class as a whole: its product with the mean of the nearest class.
+
+    In a broad reference, even the nearest item is far away, for honest items as for others. The mean still tells them
+    apart. If the classes are about nothing in particular, many reference items are weak too, and this says nothing.
+
+    Attributes:
+        centers: The means (d, classes) of the classes that are not thin.
+        limits: The affinity (classes,) below which an item is weak.
+        honest_rate: The share of an absent group that may be weak.
+    """
+
+    centers: Values
+    limits: Values
+    honest_rate: float
+
+    @classmethod
+    def fit(cls, reference: Rows) -> Self:
+        """Fit on the items of classes that have several."""
+        centers, limits, weak = [], [], []
+        for label in np.unique(reference.labels):
+            members = reference.features[reference.labels == label].astype(np.int64)
+            total = members.sum(axis=0)
+            usual = (members * (total - members)).sum(axis=1) / (len(members) - 1)
+            centers.append(total / len(members))
+            limits.append(_WEAK_AFFINITY * percentile(usual, 50))
+            weak.append(usual < limits[-1])
+        return cls(np.array(centers).T, np.array(limits), rate(np.concatenate(weak)) + _WEAK_IN_ABSENT_GROUP)
+
+    def reject(self, features: Features) -> Mask:
+        """Return which items of one submission are off topic."""
+        affinity = multiply(features.astype(np.float64), self.centers)
+        shortfall = self.limits[affinity.argmax(axis=1)] - affinity.max(axis=1)
+        return select_junk(shortfall, shortfall > 0, self.honest_rate, _WEAK_OFF_TOPIC)
+
+
+@dataclass(frozen=True, slots=True)
 class Topic:
     """How far a campaign's topic reaches beyond its reference.
 
@@ -93,15 +134,17 @@ class Topic:
         remote: The distance to the nearest reference item that most of an absent group stays within.
         remote_by_class: That to the nearest item of its own class, for the classes that the reference knows well.
         unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
+        affinity: The measure for a whole submission, if the features are embeddings.
     """
 
     reference: Rows
     remote: float
     remote_by_class: dict[int, float]
     unrelated: float
+    affinity: Affinity | None
 
     @classmethod
-    def fit(cls, reference: Rows) -> Self:
+    def fit(cls, reference: Rows, thin_classes: Sequence[int], *, are_embeddings: bool) -> Self:
         """Find the limits for a reference in random order."""
         usual = _to_nearest_other(reference.features[:_SAMPLE], reference.features)
         unrelated = min(typical_distance(reference.features), _distance_of_scrambled(reference))
@@ -111,20 +154,24 @@ class Topic:
         for label in np.flatnonzero(np.bincount(reference.labels) >= _KNOWN_CLASS).tolist():
             spread = typical_distance(reference.features[reference.labels == label])
             by_class[label] = max(rare, min(remote, _CLASS_REACH * spread))
-        return cls(reference, remote, by_class, max(unrelated, _MARGIN * percentile(usual, 99)))
+        covered = reference.take(~np.isin(reference.labels, thin_classes))
+        affinity = Affinity.fit(covered) if are_embeddings and covered else None
+        return cls(reference, remote, by_class, max(unrelated, _MARGIN * percentile(usual, 99)), affinity)
 
     def find_unrelated(self, rows: Rows) -> Mask:
         """Return which items are off topic whatever their submission."""
         return _to_nearest(rows.features, self.reference.features) > self.unrelated
 
-    def reject(self, rows: Rows) -> Mask:
-        """Return which of the unfamiliar items of one submission are off topic."""
+    def reject(self, rows: Rows, is_unfamiliar: Mask) -> Mask:
+        """Return which items of one submission are off topic, given those that the anomaly detector singles out."""
         excess = _to_nearest(rows.features, self.reference.features) - self.remote
         for label in self.remote_by_class.keys() & rows.labels.tolist():
             relatives = self.reference.features[self.reference.labels == label]
             members = rows.labels == label
             excess[members] = _to_nearest(rows.features[members], relatives) - self.remote_by_class[label]
-        return _select_remote(excess)
+        rejected = self.affinity.reject(rows.features) if self.affinity else np.zeros(len(rows), np.bool_)
+        rejected[is_unfamiliar] |= _select_remote(excess[is_unfamiliar])
+        return rejected
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,12 +201,14 @@ class TableTopic:
         """Return no row, since none is off topic on its own."""
         return np.zeros(len(rows), np.bool_)
 
-    def reject(self, rows: Rows) -> Mask:
-        """Return which of the unfamiliar rows of one submission are noise. An absent group's are near each other."""
-        given = rows.features[:, : self.numbers.shape[1]]
-        if not given.size:
-            return np.zeros(len(rows), np.bool_)
-        return _select_remote(_to_nearest_other(given, np.concatenate([self.numbers, given])) - self.remote)
+    def reject(self, rows: Rows, is_unfamiliar: Mask) -> Mask:
+        """Return which unfamiliar rows of one submission are noise. An absent group's are near each other."""
+        rejected = np.zeros(len(rows), np.bool_)
+        given = rows.features[is_unfamiliar, : self.numbers.shape[1]]
+        if given.size:
+            isolation = _to_nearest_other(given, np.concatenate([self.numbers, given]))
+            rejected[is_unfamiliar] = _select_remote(isolation - self.remote)
+        return rejected
 
 
 def _select_remote(excess: Values) -> Mask:

@@ -7,11 +7,13 @@ the items of one submission, both in random order, and returns those that it rej
 
 import itertools
 import math
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from hydra_node.protocol.campaigns.languages import ENGLISH, NO_LANGUAGE
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply, sum_rows
@@ -21,24 +23,52 @@ _BLURRED, _STATIC = 0.45, 0.75  # photos have a sharpness of 1 to 2, and a grain
 _REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1): 0.05}
 """By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
 _PRIOR_TEXTS = 30
+_GAINS = [0, 2]  # the places in a texture of what the language model and the pairs of words find
 _OTHER_REPLIES = 4
 _LEVELS = 5
 _MAX_PIXELS = 256
 _RIDGE = 0.003  # of the mean variance of a pixel
+_OTHER_SHAPES = 3  # how much farther away the images of a thin class may be
 _NOISY = ((2, 0.25), (3.5, 0.02), (10, 0.0))
 """Multiples of the median distance, and the share of an absent group that exceeds them beyond the reference's."""
 
 
 def word_salad(reference: Rows, rows: Rows) -> Mask:
-    """Reject texts that a language model finds no likelier forward than backward, as it does half of all salad."""
-    gain, words = rows.texture.T
-    usual_gain, usual_words = reference.texture.T
+    """Reject texts that are no likelier forward than backward, as half of all salad is.
+
+    The pretrained language model is known to read English. In any other language, it and the reference's own pairs of
+    words count only as far as they prove right on the reference's texts in that language.
+    """
     rejected = np.zeros(len(rows), np.bool_)
+    for language in set(rows.language):
+        members = rows.language == language
+        usual = reference.texture[reference.language == language]
+        if language in (ENGLISH, NO_LANGUAGE):
+            rejected[members] = _english_salad(usual, rows.texture[members])
+        else:
+            rejected[members] = _foreign_salad(usual, rows.texture[members])
+    return rejected
+
+
+def _english_salad(usual: Values, given: Values) -> Mask:
+    gain, words, _ = given.T
+    usual_gain, usual_words, _ = usual.T
+    rejected = np.zeros(len(given), np.bool_)
     for lengths, prior in _REVERSIBLE.items():
         members = np.isin(words, lengths)
-        usual = usual_gain[np.isin(usual_words, lengths)] < 0
-        honest_rate = (usual.sum() + _PRIOR_TEXTS * prior) / (len(usual) + _PRIOR_TEXTS)
+        flags = usual_gain[np.isin(usual_words, lengths)] < 0
+        honest_rate = (flags.sum() + _PRIOR_TEXTS * prior) / (len(flags) + _PRIOR_TEXTS)
         rejected[members] = select_junk(-gain[members], gain[members] < 0, honest_rate, 0.5)
+    return rejected
+
+
+def _foreign_salad(usual: Values, given: Values) -> Mask:
+    rejected = np.zeros(len(given), np.bool_)
+    for usual_gain, gain in zip(usual[:, _GAINS].T, given[:, _GAINS].T, strict=True):
+        # A tie means that there was nothing to read. Without texts to go by, a model is taken to be guessing.
+        members, flags = gain != 0, usual_gain[usual_gain != 0] < 0
+        honest_rate = (flags.sum() + _PRIOR_TEXTS / 2) / (len(flags) + _PRIOR_TEXTS)
+        rejected[members] |= select_junk(-gain[members], gain[members] < 0, honest_rate, 0.5)
     return rejected
 
 
@@ -51,13 +81,18 @@ def blank_photos(reference: Rows, rows: Rows) -> Mask:
     return np.asarray(blurred | static)
 
 
-def unfitting_replies(reference: Rows, rows: Rows) -> Mask:
-    """Reject replies that echo their prompt, or that are no nearer to it than other replies of the submission."""
+def unfitting_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) -> Mask:
+    """Reject replies that echo their prompt, or that are no nearer to it than other replies of the submission.
+
+    In the `unreadable` languages, only a literal echo can be recognized.
+    """
     usual_distance, usual_excess = _measure_replies(reference.features)
     distance, excess = _measure_replies(rows.features)
-    echoes = distance < percentile(usual_distance, 5) / 4
+    readable = ~np.isin(rows.language, unreadable)
+    rejected = distance < np.where(readable, percentile(usual_distance, 5) / 4, min(1, percentile(usual_distance, 5)))
     junk_rate = _OTHER_REPLIES / (_OTHER_REPLIES + 1)
-    return echoes | select_junk(excess, excess >= 0, rate(usual_excess >= 0), junk_rate)
+    rejected[readable] |= select_junk(excess[readable], excess[readable] >= 0, rate(usual_excess >= 0), junk_rate)
+    return np.asarray(rejected)
 
 
 def _measure_replies(features: Features) -> tuple[Integers, Integers]:
@@ -133,6 +168,7 @@ def noisy_pixels(reference: Rows, rows: Rows) -> Mask:
     leverage, distance = (sum_rows(multiply(each, precision) * each) for each in (known, given))
     usual = leverage / (1 - leverage)  # as if each item were left out (Sherman and Morrison 1950)
     typical = percentile(usual, 50)
+    distance[rows.thin] /= _OTHER_SHAPES
     rejected = np.zeros(len(rows), np.bool_)
     for factor, tolerance in _NOISY:
         limit = factor * typical

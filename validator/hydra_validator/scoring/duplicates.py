@@ -17,8 +17,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_validator.scoring import alignment
-from hydra_validator.scoring.evidence import percentile, select_junk
-from hydra_validator.scoring.neighbors import FAR, smallest, squared_distances
+from hydra_validator.scoring.evidence import percentile, rate, select_junk
+from hydra_validator.scoring.neighbors import FAR, nearest, smallest, squared_distances
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _TO_SOURCE, _TO_AVERAGE = 0, 1  # the places of the first two measures
@@ -28,6 +28,7 @@ _BYSTANDER = 7  # the place of a neighbor that is no source
 _AVERAGED, _SPLICED = 8, 2  # the most sources of one item
 _CALIBRATION_ITEMS, _CALIBRATION_PHOTOS = 1024, 256
 _REACH = 1.25  # of a limit, beyond which an item is no copy in any submission
+_TRANSLATED, _TRANSLATED_RATE = 0.6, 0.8  # a limit on novelty in meaning, and the share of translations below it
 _AT_ONCE = 128  # rows
 _CERTAIN, _CLEAR = 0.08, 0.5  # bounds on the novelty of an obvious copy, as shares of the reference's median
 
@@ -97,7 +98,7 @@ class DuplicateIndex:
             limits[_TO_SOURCE][0] /= 2
         return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
 
-    def find(self, rows: Rows) -> tuple[Mask, Values]:
+    def find(self, rows: Rows, is_unchecked: Mask) -> tuple[Mask, Values]:
         """Return which items of one submission are copies, and their novelty (n,), which is suspicious below 1."""
         pool = Rows.join([self.known, rows])
         is_source = np.arange(len(pool)) < len(self.known)
@@ -122,6 +123,15 @@ class DuplicateIndex:
                 copies |= junk & (measure < _REACH * limit)
         used = self.limits[0] > 0
         return copies, (novelty[:, used] / self.limits[0, used]).min(axis=1, initial=np.inf)
+
+    def find_translations(self, rows: Rows) -> Mask:
+        """Return which texts of one submission say what a reference item says, given a multilingual encoder."""
+        if not rows:
+            return np.zeros(0, np.bool_)
+        public = self.known.features[: self.reference_size]
+        usual = _distance_ratio(nearest(public[:_CALIBRATION_ITEMS], public, _BYSTANDER + 1, leave_one_out=True))
+        novelty = _distance_ratio(nearest(rows.features, public, _BYSTANDER + 1))
+        return select_junk(-novelty, novelty < _TRANSLATED, rate(usual < _TRANSLATED), _TRANSLATED_RATE)
 
     def add(self, rows: Rows) -> None:
         """Add accepted items."""
@@ -161,6 +171,11 @@ def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -
     sources = 1 if pool.signature.size else _SPLICED
     candidates = pool.content[_nearest(distances[-1], _NEIGHBORS)]
     return to_source, to_average, _own_share(content, list(candidates), sources)
+
+
+def _distance_ratio(squared: Integers) -> Values:
+    """Return the distance (n,) to the nearest neighbor relative to that to a bystander, given both in order."""
+    return np.asarray(np.sqrt(squared[:, 0] / np.maximum(1, squared[:, _BYSTANDER])))
 
 
 def _nearest(distances: Integers, count: int) -> Integers:

@@ -13,7 +13,8 @@ from numpy.typing import NDArray
 
 from hydra_validator.scoring.rows import Mask, Values
 
-_CHANCE = 1.5  # standard deviations of the number of flags that are put down to chance
+_CHANCE, _CHANCE_IN_LARGE, _LARGE = 1.5, 2.0, 50
+"""Standard deviations of the number of flags that are put down to chance. Below `_LARGE` items, two excuse too much."""
 _OVERSHOOT = 1.25  # the ranking is imperfect, so more items go than are estimated to be junk
 _RATE_SAMPLE = 500  # items from which a rate is typically estimated
 _LEAST_CONTRAST = 0.2  # between the two rates, below which flags say nothing
@@ -38,7 +39,8 @@ def select_junk(suspicion: NDArray[Any], flagged: Mask, honest_rate: float | Val
         return selected
     # The rates are estimates themselves, and their error does not average out in a large submission.
     deviation = math.sqrt(math.fsum(rates * (1 - rates)) * max(1, len(rates) / _RATE_SAMPLE))
-    excess = max(0.0, int(flagged.sum()) - expected - _CHANCE * deviation)
+    chance = _CHANCE_IN_LARGE if len(flagged) >= _LARGE else _CHANCE
+    excess = max(0.0, int(flagged.sum()) - expected - chance * deviation)
     count = round(_OVERSHOOT * excess / contrast)
     selected[np.argsort(-suspicion, kind="stable")[:count]] = True
     return selected

@@ -5,6 +5,9 @@ all scores shrink to zero far from its data. That allows two questions that an u
 
 - Does a label contradict the reference where the reference is sure?
 - Is it unsupported even when the other items of its submission have a say? Honest labels agree with each other.
+
+An invited contributor may know better than the reference. Its label stands if its own other items support it, which
+they do for a truth that the reference lacks, and do not for a slip.
 """
 
 import math
@@ -23,8 +26,8 @@ _MAX_KNOWN = 2048  # reference items; fitting takes cubic time
 _AT_ONCE = 256  # items that vouch for each other, which bounds their weight against the reference
 _REFERENCE_NOISE, _SUBMISSION_NOISE = 0.3, 1.0
 _SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
-_IMPLAUSIBLE = 0.05  # the largest share of honest labels that may be unsupported, for that to cost pay
-_AGREEMENT = 0.8  # of that within the reference
+_CAUGHT, _CONSISTENT = 1 / 12, 0.8  # shares of a submission: of rejected labels, and of those that it supports itself
+_IMPLAUSIBLE = 0.03  # the largest share of honest labels that may be unsupported, for that to cost pay
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
 
 
@@ -35,7 +38,6 @@ class LabelVerdict(IntEnum):
     IMPLAUSIBLE = 1
     """It is kept, but not paid, or a few wrong labels could ride along in every good submission."""
     PLAUSIBLE = 2
-    CONFIRMED = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,10 @@ class Opinion:
         ordered = np.sort(scores)
         best_other = np.where(one_hot, -np.inf, scores).max(axis=1)
         return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
+
+    def take(self, which: Mask) -> "Opinion":
+        """Return the opinion on some of the items."""
+        return Opinion(self.rank[which], self.doubt[which], self.confidence[which])
 
     @classmethod
     def join(cls, parts: list[Self]) -> Self:
@@ -92,8 +98,7 @@ class LabelChecker:
     def consult(self, rows: Rows) -> tuple[Opinion, Opinion]:
         """Return the opinion of the reference alone, and that of the reference together with the other `rows`."""
         alone, together = [], []
-        for places in np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE)):
-            part = rows.take(places)
+        for part in _parts(rows):
             classes = np.union1d(self.known.labels, part.labels)
             one_hot = part.labels[:, None] == classes
             similarity = _kernel(part.features, self.known.features, self.width)
@@ -106,19 +111,46 @@ class LabelChecker:
             together.append(Opinion.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))
         return Opinion.join(alone), Opinion.join(together)
 
-    def judge(self, rows: Rows) -> Integers:
-        """Return the `LabelVerdict` (n,) on each label of one submission."""
+    def judge(self, rows: Rows, *, is_invited: bool) -> tuple[Integers, bool]:
+        """Judge the labels of one submission. Thin labels have a say, but are left to `thin_labels`.
+
+        Returns:
+            The `LabelVerdict` (n,) on each, and whether the submission has lost the benefit of the doubt.
+        """
         alone, together = self.consult(rows)
+        is_self_supported = self._is_self_supported(rows)
+        if is_invited:
+            alone.rank[is_self_supported] = together.rank[is_self_supported] = 0
+        judged = ~rows.thin
         verdicts = np.full(len(rows), LabelVerdict.PLAUSIBLE)
-        # Guesses confirm half of all random labels of two classes, so most labels must agree for any to count.
-        agrees = together.rank == 0
-        if agrees.mean() >= _AGREEMENT * (self.usual.rank == 0).mean():
-            verdicts[agrees] = LabelVerdict.CONFIRMED
-        is_telling = self._rates(self.usual.rank >= self._shortlist, rows.labels) < _IMPLAUSIBLE
+        verdicts[judged] = self._verdicts(rows.labels[judged], alone.take(judged), together.take(judged))
+
+        # Chance excuses a few flags in every submission. If a cheat kept that excuse after it was caught, it would
+        # collect it once for each of its wallets. A population that merely differs still agrees with itself.
+        is_caught = (verdicts == LabelVerdict.REJECTED).mean() > _CAUGHT
+        is_distrusted = bool(is_caught and not is_invited and is_self_supported.mean() < _CONSISTENT)
+        if is_distrusted:
+            verdicts[judged & (together.rank > 0)] = LabelVerdict.REJECTED
+        return verdicts, is_distrusted
+
+    def _verdicts(self, labels: Integers, alone: Opinion, together: Opinion) -> Integers:
+        verdicts = np.full(len(labels), LabelVerdict.PLAUSIBLE)
+        is_telling = self._rates(self.usual.rank >= self._shortlist, labels) < _IMPLAUSIBLE
         verdicts[is_telling & (together.rank >= self._shortlist)] = LabelVerdict.IMPLAUSIBLE
-        verdicts[self._contradicted(rows.labels, alone, together)] = LabelVerdict.REJECTED
-        verdicts[self._unsupported(rows.labels, alone, together)] = LabelVerdict.REJECTED
+        verdicts[self._contradicted(labels, alone, together)] = LabelVerdict.REJECTED
+        verdicts[self._unsupported(labels, alone, together)] = LabelVerdict.REJECTED
         return verdicts
+
+    def _is_self_supported(self, rows: Rows) -> Mask:
+        """Return which labels (n,) a classifier of only the other `rows` predicts."""
+        supported = []
+        for part in _parts(rows):
+            one_hot = part.labels[:, None] == np.unique(part.labels)
+            kernel = _kernel(part.features, part.features, self.width)
+            precision = invert(kernel + _REFERENCE_NOISE * np.eye(len(part)))
+            scores = one_hot - _left_out_errors(precision, one_hot.astype(np.float64))
+            supported.append(scores[one_hot] == scores.max(axis=1))
+        return np.concatenate(supported)
 
     @property
     def _shortlist(self) -> int:
@@ -155,6 +187,10 @@ class LabelChecker:
         flags = np.bincount(self.known.labels[usual_flags], minlength=size)[labels]
         items = np.bincount(self.known.labels, minlength=size)[labels]
         return (flags + _CLASS_PRIOR * rate(usual_flags)) / (items + _CLASS_PRIOR)
+
+
+def _parts(rows: Rows) -> list[Rows]:
+    return [rows.take(places) for places in np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE))]
 
 
 def _kernel(first: Features, second: Features, width: float) -> Values:

@@ -15,16 +15,18 @@ from hydra_node.datasets import merkle
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import (
     MAX_SUBMISSIONS,
+    UNCHECKED,
     Account,
     InvalidScoresError,
     ScoredSubmission,
     Scores,
+    Standing,
     WeiText,
 )
 from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT
 from hydra_node.system.schema import Document
-from hydra_validator.rewards import split
-from hydra_validator.scoring.rule import BUCKETS, NAME, REASONS
+from hydra_validator.scoring.pay import Claim, divide
+from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -40,7 +42,7 @@ class ReportHeader:
     budget: int
     seed: bytes  # the beacon's first value after the round was opened
     reference: str  # CID of the campaign's reference set
-    price: int | None = None  # wei that an item of the best score earns at most, before extra pay
+    price: int  # wei that an ordinary item earns
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +73,10 @@ class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=
     def score(self) -> int:
         return sum(self.buckets) + self.extra
 
+    @property
+    def claim(self) -> Claim:
+        return Claim(self.standing, self.score, sum(self.buckets[place] for place in self.unchecked))
+
 
 class _Leaf(Document, frozen=True, kw_only=True):
     account: Account
@@ -79,7 +85,7 @@ class _Leaf(Document, frozen=True, kw_only=True):
 
 
 class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The whole document. `price` and `challenger` are empty if there is none."""
+    """The whole document. `challenger` is empty if there is none."""
 
     version: Literal[1]
     kind: Literal["quality"]
@@ -87,7 +93,7 @@ class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     job: Annotated[int, Meta(ge=0)]
     round: int
     budget: WeiText
-    price: Annotated[str, Meta(pattern=r"^([1-9][0-9]{0,38})?\Z")]
+    price: WeiText
     challenger: Annotated[str, Meta(pattern=r"^(0x[0-9a-f]{40})?\Z")]
     seed: Digest
     reference: Annotated[str, Meta(max_length=128)]
@@ -102,7 +108,7 @@ class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=Tru
 
 def amounts(about: ReportHeader, score: CampaignScore) -> list[int]:
     """Return the wei that each submission earns."""
-    return _amounts(about.budget, about.price, [entry.score for entry in score.submissions])
+    return divide(about.budget, about.price, [entry.claim for entry in score.submissions])
 
 
 def build(
@@ -121,7 +127,7 @@ def build(
         "job": about.job_id,
         "round": about.round_id,
         "budget": str(about.budget),
-        "price": "" if about.price is None else str(about.price),
+        "price": str(about.price),
         "rule": NAME,
         "challenger": appeal.challenger if appeal else "",
         "seed": about.seed,
@@ -142,10 +148,12 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
         InvalidScoresError: The report is malformed, or something in it differs.
     """
     report = ScoringReport.read(document)
-    price = int(report.price) if report.price else None
-    earned = _amounts(int(report.budget), price, [entry.score for entry in report.submissions])
+    for entry in report.submissions:
+        _check_entry(entry, len(report.reasons))
+    earned = divide(int(report.budget), int(report.price), [entry.claim for entry in report.submissions])
     for entry, amount in zip(report.submissions, earned, strict=True):
-        _check_entry(entry, amount, len(report.reasons))
+        if entry.amount != amount:
+            raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(amount))
     paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
     appeal = Appeal(report.challenger, paid) if report.challenger else None
     tree = RewardTree(report.job, _rewards(report.submissions, appeal))
@@ -158,15 +166,10 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
     return report
 
 
-def _amounts(budget: int, price: int | None, scores: Sequence[int]) -> list[int]:
-    """Each submission's share of the budget by its score, and no more than its items cost at `price`."""
-    shares = split(budget, scores)
-    if price is None:
-        return shares
-    return [min(share, price * score // BUCKETS) for share, score in zip(shares, scores, strict=True)]
-
-
 def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
+    reasons = bytearray(REASONS.index(reason) for reason in entry.reasons)
+    for place in entry.unchecked:
+        reasons[place] = UNCHECKED
     fields = {
         "id": entry.submission_id,
         "contributor": entry.contributor.lower(),
@@ -175,22 +178,23 @@ def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
         "cid": payload.cid if payload.cid.encode(errors="replace").isalnum() else "",  # escapes could be too long
         "fault": entry.fault,
         "buckets": bytes(entry.buckets),
-        "reasons": bytes(REASONS.index(reason) for reason in entry.reasons),
+        "reasons": bytes(reasons),
+        "standing": entry.standing,
         "extra": entry.extra,
         "amount": str(amount),
     }
     return _Entry.from_dict(fields)
 
 
-def _check_entry(entry: _Entry, earned: int, reasons: int) -> None:
+def _check_entry(entry: _Entry, reasons: int) -> None:
     if len(entry.buckets) != len(entry.reasons):
         raise InvalidScoresError(f"submission {entry.id} does not have one reason for each bucket")
     if 100 * entry.extra > MAX_EXTRA_PERCENT * sum(entry.buckets):
         raise InvalidScoresError(f"submission {entry.id} has an extra score above {MAX_EXTRA_PERCENT}% of its buckets")
-    if entry.amount != earned:
-        raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(earned))
+    if entry.standing is Standing.STRANGER and (entry.extra or max(entry.buckets, default=0) > ORDINARY):
+        raise InvalidScoresError(f"submission {entry.id} has a bonus, but was not invited")
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
-        if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > 0):
+        if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > UNCHECKED):
             raise InvalidScoresError(f"submission {entry.id} has an item with bucket {bucket} and reason {reason}")
 
 

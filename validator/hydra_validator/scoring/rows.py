@@ -6,7 +6,6 @@ import itertools
 import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
-from enum import IntEnum
 
 import numpy as np
 from numpy.typing import NDArray
@@ -31,15 +30,6 @@ Mask = NDArray[np.bool_]
 Values = NDArray[np.float64]
 
 
-class Quality(IntEnum):
-    """What an encoder can tell about an item on its own."""
-
-    SOUND = 0
-    INCOMPLETE = 1
-    """It has new gaps or values off the scale. They may be true, but anybody can make them, so they earn no bonus."""
-    ABSURD = 2
-
-
 @dataclass(frozen=True, slots=True)
 class Rows:
     """`n` encoded items. Features are integers, so that distances between them are exact.
@@ -51,9 +41,11 @@ class Rows:
         content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, or the hashes of a
             text's words or a row's cells.
         texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and
-            numbers, or how much likelier some words of a text are forward than backward, and their number.
+            numbers, or what `TextEncoder` finds when it reads a text forward and backward.
         signature: By what (n, s) the sources of its content are sought. If s is 0, that is its appearance.
-        quality: Its `Quality` (n,).
+        absurd: Whether it is worthless on its face (n,), like an image of one color.
+        language: The ISO 639 code (n,) of a text, once its submission is known, and otherwise "".
+        thin: Whether (n,) the reference has too few examples of its class. The scorer sets it, like `language`.
     """
 
     labels: Integers
@@ -62,7 +54,9 @@ class Rows:
     content: NDArray[np.object_]
     texture: Values
     signature: Features
-    quality: Integers
+    absurd: Mask
+    language: NDArray[np.object_]
+    thin: Mask
 
     @classmethod
     def of(
@@ -76,7 +70,9 @@ class Rows:
             content=np.fromiter(content, object),
             texture=np.zeros((len(found), 0)),
             signature=np.zeros((len(found), 0), np.int8),
-            quality=np.full(len(found), Quality.SOUND),
+            absurd=np.zeros(len(found), np.bool_),
+            language=np.full(len(found), "", object),
+            thin=np.zeros(len(found), np.bool_),
         )
 
     def __len__(self) -> int:

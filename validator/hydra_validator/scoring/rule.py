@@ -1,6 +1,7 @@
 """The reasons for rejection, and what accepted items earn. docs/explanation/scoring.md explains them."""
 
 from collections import Counter
+from typing import NamedTuple
 
 import numpy as np
 
@@ -8,9 +9,10 @@ from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_validator.scoring import rows
 from hydra_validator.scoring.rows import Integers, Values
 
-NAME = "hydra-score-7"
-BUCKETS = 64
-"""The best score of an item."""
+NAME = "hydra-score-8"
+ORDINARY, BUCKETS = 32, 64
+"""The score that earns a campaign's price, and the best score, which only invited contributors reach."""
+_BENEFIT_OF_DOUBT = 6  # unchecked items that count as passed, so that two slips among three checked ones void nothing
 
 OUT_OF_DISTRIBUTION = "out-of-distribution"
 INCOHERENT = "incoherent"
@@ -29,25 +31,37 @@ REASONS = (
 )
 
 
-def judge_submission(counts: Counter[str]) -> str:
-    """Return why the items that passed every check are rejected nonetheless, or "".
+class Verdict(NamedTuple):
+    """Why the items that passed every check are rejected nonetheless, or "", and the share of pay that is kept."""
+
+    reason: str
+    retained: float
+
+
+def judge_submission(counts: Counter[str], checked: Counter[str]) -> Verdict:
+    """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
 
     Args:
-        counts: A submission's items by reason, without the exact duplicates.
+        counts: Its items by reason, without the exact duplicates.
+        checked: Those among them that the scorer was able to judge, or all if the sponsor vouches for them.
     """
-    passed = counts[""]
-    rejected = counts.total() - passed
-    # Wrong labels are told apart well. Of other junk, what passes beside so much of it is junk too.
-    if rejected > 2 * passed or not retained(passed, rejected - counts[LABEL_MISMATCH]):
-        return POOR_SUBMISSION
-    return TOO_FEW if counts.total() < MIN_ITEMS else ""
+    benefit = Counter({"": min(_BENEFIT_OF_DOUBT, counts[""] - checked[""])})
+    kept = 1.0
+    for sample in (counts, checked + benefit):
+        passed = sample[""]
+        rejected = sample.total() - passed
+        # Wrong labels are told apart well. Of other junk, what passes beside so much of it is junk too.
+        if rejected > 2 * passed or not retained(passed, rejected - sample[LABEL_MISMATCH]):
+            return Verdict(POOR_SUBMISSION, 0.0)
+        kept = min(kept, retained(passed, rejected))
+    return Verdict(TOO_FEW if counts.total() < MIN_ITEMS else "", kept)
 
 
 def retained(accepted: int, rejected: int) -> float:
     """Return the share of its pay that a submission keeps.
 
     Some junk passes with every few items that are rejected, and the charge makes that unprofitable. It is convex, so
-    a few mistakes cost little, a half-wrong submission keeps nothing, and splitting a submission cannot lower it.
+    a few mistakes cost little, and a half-wrong submission keeps nothing.
     """
     odds = rejected / max(1, accepted)
     return max(0.0, 1 - odds / 2 - odds * odds)
@@ -61,5 +75,5 @@ def buckets(need: Values, novelty: Values, kept: float) -> Integers:
         novelty: For each item, (n,). Below 1 it may be a copy, and earns less.
         kept: The share of its pay that the submission has `retained`.
     """
-    worth = (1 + need) / 2 * np.minimum(1, np.square(novelty)) * kept
-    return np.maximum(1, np.rint(BUCKETS * worth).astype(np.int64))
+    worth = (1 + need) * np.minimum(1, np.square(novelty)) * kept
+    return np.maximum(1, np.rint(ORDINARY * worth).astype(np.int64))

@@ -13,11 +13,13 @@ import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
 from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_validator.scoring.pay import Claim
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
 from hydra_validator.scoring.rule import OVER_LIMIT
@@ -51,6 +53,7 @@ class SubmissionScore:
 
     `anomaly` and `novelty` cover the well-formed items. `matrix` is the SHA-256 of their features.
     `extra` is what items of wanted groups earn beyond their buckets, in the same unit.
+    `unchecked` holds the places of the accepted items that the scorer could not judge.
     """
 
     submission_id: int
@@ -62,6 +65,8 @@ class SubmissionScore:
     novelty: tuple[float, ...] = ()
     matrix: bytes = bytes(32)
     extra: int = 0
+    standing: Standing = Standing.STRANGER
+    unchecked: tuple[int, ...] = ()
 
     @property
     def accepted(self) -> tuple[bool, ...]:
@@ -70,6 +75,11 @@ class SubmissionScore:
     @property
     def score(self) -> int:
         return sum(self.buckets) + self.extra
+
+    @property
+    def claim(self) -> Claim:
+        """What decides the submission's pay."""
+        return Claim(self.standing, self.score, sum(self.buckets[place] for place in self.unchecked))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +108,7 @@ def score_campaign(
     seed: int,
     models: Models = NO_MODELS,
     wants: Sequence[WantedGroup] = (),
+    languages: Sequence[str] = (),
     max_items_each: int | None = None,
 ) -> CampaignScore:
     """Score a campaign. Bad submissions get reasons, not exceptions.
@@ -109,6 +120,7 @@ def score_campaign(
         seed: From 0 to 2^31 - 1; unknown to contributors when they commit.
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
+        languages: The ISO 639 codes of the languages that it accepts besides those of the reference.
         max_items_each: The most accepted items per account.
 
     Raises:
@@ -123,10 +135,10 @@ def score_campaign(
     if not submitted:
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
 
-    # Learn from the reference. Sorting by hash makes any part of it a fair sample, and the sponsor's order irrelevant.
-    known = sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())
+    # Learn from the reference.
+    known = in_random_order(reference)
     encoder = fit_encoder(schema, models, known, seed)
-    scorer = Scorer.fit(known, encoder, seed)
+    scorer = Scorer.fit(known, encoder, Abstention.of(schema, known, languages), seed)
 
     # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
     faults = dict(zip(submitted, find_faults(submitted, schema), strict=True))
@@ -167,9 +179,10 @@ def _score_submission(scorer: Scorer, entry: Submission, faults: Sequence[str], 
     reasons = np.array(faults, dtype=object)
     buckets = np.zeros(len(faults), dtype=np.int64)
     if not rows:
-        return SubmissionScore(entry.submission_id, entry.contributor, tuple(buckets.tolist()), tuple(faults), "")
+        return replace(_unscored(entry), buckets=tuple(buckets.tolist()), reasons=tuple(faults), fault="")
     sound = reasons == ""
-    verdicts = scorer.score(list(itertools.compress(entry.items, sound)), rows)
+    is_invited = entry.standing is not Standing.STRANGER
+    verdicts = scorer.score(list(itertools.compress(entry.items, sound)), rows, is_invited=is_invited)
     buckets[sound], reasons[sound] = verdicts.buckets, verdicts.reasons
     return SubmissionScore(
         entry.submission_id,
@@ -180,11 +193,15 @@ def _score_submission(scorer: Scorer, entry: Submission, faults: Sequence[str], 
         anomaly=tuple(verdicts.anomaly.tolist()),
         novelty=tuple(verdicts.novelty.tolist()),
         matrix=hashlib.sha256(rows.features.tobytes()).digest(),
+        standing=entry.standing,
+        unchecked=tuple(np.flatnonzero(sound)[verdicts.unchecked].tolist()),
     )
 
 
 def _unscored(entry: Submission) -> SubmissionScore:
-    return SubmissionScore(entry.submission_id, entry.contributor, (), (), entry.fault or EMPTY)
+    return SubmissionScore(
+        entry.submission_id, entry.contributor, (), (), entry.fault or EMPTY, standing=entry.standing
+    )
 
 
 class Tally:
@@ -217,8 +234,13 @@ class Tally:
             self._accepted.update(groups)
             # Extras do not add up, which would reward inventing a row that is in every group.
             hundredths += buckets[place] * max(self._extra_percent.get(number, 0) for number in groups)
+        if score.standing is Standing.STRANGER:
+            hundredths = 0  # it costs nothing to claim that an item is in a group
+        unchecked = tuple(place for place in score.unchecked if buckets[place])
         # Rounding each item instead would turn +2% of a typical bucket into nothing.
-        return replace(score, buckets=tuple(buckets), reasons=tuple(reasons), extra=hundredths // 100)
+        return replace(
+            score, buckets=tuple(buckets), reasons=tuple(reasons), extra=hundredths // 100, unchecked=unchecked
+        )
 
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
         """Return the counts of every wanted group, and of every class that occurs."""

@@ -3,6 +3,7 @@
 import difflib
 import logging
 import math
+import re
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -12,7 +13,7 @@ import numpy as np
 from msgspec.structs import replace
 from numpy.typing import NDArray
 
-from hydra_node.datasets import features, items, records
+from hydra_node.datasets import features, items, records, unicode
 from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles
@@ -29,6 +30,7 @@ _ITEM_OVERHEAD = 128
 """Upper bound on the bytes that framing and encryption add to an item."""
 _HEADROOM = 2  # times the longest text of the reference
 _SHOWN_ROWS = 10
+_BOUNDARY = re.compile(rb"[\0-\3]+")
 _log = logging.getLogger(__name__)
 
 
@@ -144,6 +146,11 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
         raise InvalidDataError(f"every row is too long, such as {too_long[0]}", remedy="shorten them")
     _note_too_long(table, too_long)
     return found
+
+
+def decode_text(encoded: bytes) -> str:
+    """Decode an item's text, with its columns and messages as lines, so that every Python release reads it alike."""
+    return unicode.inert(_BOUNDARY.sub(b"\n", encoded.strip(b"\0\1\2\3")).decode(errors="replace"))
 
 
 def table_cells(schema: ItemSchema, found: Sequence[items.Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.protocol.campaigns.languages import ENGLISH
 
 if TYPE_CHECKING:
     from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, TextEmbedder
@@ -33,6 +34,12 @@ DEFAULTS = {
     LANGUAGE_MODEL: "606b7ace45ac8a7d8035dbf85fc669cca14f758b9d97f18b002583010d8fcffa",
 }
 """The digests of the default models in their roles."""
+_MULTILINGUAL_CODES = (
+    "ar bg ca cs da de el en es et fa fi fr gl gu he hi hr hu hy id it ja ka ko ku lt lv mk mn mr ms my nl no pl pt ro "
+    "ru sk sl sq sr sv th tr uk ur vi zh"
+)
+MULTILINGUAL_LANGUAGES = frozenset(_MULTILINGUAL_CODES.split())
+"""The languages on which the multilingual encoder was trained (Reimers and Gurevych 2020)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +48,7 @@ class Models:
 
     encoder: ImageEmbedder | TextEmbedder | None = None
     language: LanguageModel | None = None
+    is_multilingual: bool = False  # whether the encoder is MULTILINGUAL_ENCODER
 
     @classmethod
     def load(cls, files: Mapping[str, Mapping[str, bytes]], modality: str) -> Self:
@@ -53,7 +61,14 @@ class Models:
         return cls(
             encoder(files["encoder"]) if "encoder" in files else None,
             models.LanguageModel(files["language"]) if "language" in files else None,
+            _digest("encoder", files.get("encoder", {})) == DEFAULTS[MULTILINGUAL_ENCODER],
         )
+
+    def unreadable(self, languages: Sequence[str]) -> list[str]:
+        """Return those of a campaign's languages whose texts the encoder cannot compare with those of the first."""
+        main, *others = languages
+        related = MULTILINGUAL_LANGUAGES if self.is_multilingual and main in MULTILINGUAL_LANGUAGES else frozenset()
+        return [code for code in others if code not in related]
 
     def time_item(self, text_bytes: int) -> float:
         """Run each model on the largest possible item, and return the seconds. Raises UnsupportedModelError."""
@@ -61,15 +76,18 @@ class Models:
         return sum(model.time_item(text_bytes) for model in models if model is not None)
 
 
-def choose(kind: str, encoder: str, language_model: str) -> dict[str, str]:
+def choose(kind: str, encoder: str, language_model: str, languages: Sequence[str] = ()) -> dict[str, str]:
     """Return the hub names or folders of a campaign's models by role.
 
     Args:
         kind: "text", "picture", or anything else for items that no pretrained model reads.
         encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
         language_model: Likewise. The default accompanies any text encoder.
+        languages: Those of the texts. The default encoder is the multilingual one if it knows more of them.
     """
     default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
+    if MULTILINGUAL_LANGUAGES.intersection(languages) - {ENGLISH}:
+        default = MULTILINGUAL_ENCODER
     encoder = MULTILINGUAL_ENCODER if encoder == MULTILINGUAL else encoder or default
     language_model = language_model or (LANGUAGE_MODEL if kind == "text" and encoder != NONE else NONE)
     sources = {"encoder": encoder, "language": language_model}
@@ -85,10 +103,14 @@ def require_trusted(files: Mapping[str, Mapping[str, bytes]]) -> None:
     """Fail unless every model is trusted in its role, given the contents of its files by role."""
     trusted = {*DEFAULTS.values(), *os.environ.get(VARIABLE, "").replace(",", " ").split()}
     for role, contents in files.items():
-        hashes = " ".join(f"{name}={hashlib.sha256(contents[name]).hexdigest()}" for name in sorted(contents))
-        digest = hashlib.sha256(f"{role} {hashes}".encode()).hexdigest()
+        digest = _digest(role, contents)
         if digest not in trusted:
             raise UnsupportedModelError(
                 f"the campaign's {role} model is not a trusted one",
                 remedy=f"the sponsor and the validators must add {digest} to {VARIABLE}",
             )
+
+
+def _digest(role: str, contents: Mapping[str, bytes]) -> str:
+    hashes = " ".join(f"{name}={hashlib.sha256(contents[name]).hexdigest()}" for name in sorted(contents))
+    return hashlib.sha256(f"{role} {hashes}".encode()).hexdigest()

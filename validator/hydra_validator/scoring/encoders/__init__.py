@@ -10,9 +10,9 @@ from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
-from hydra_validator.scoring.encoders.texts import TextEncoder, decode_text
+from hydra_validator.scoring.encoders.texts import TextEncoder
 
-__all__ = ["Encoder", "decode_text", "fit_encoder"]
+__all__ = ["Encoder", "fit_encoder"]
 
 Encoder = ImageEncoder | TableEncoder | TextEncoder
 
@@ -27,7 +27,7 @@ def fit_encoder(schema: ItemSchema, models: Models, reference: Sequence[Item], s
         seed: Selects the part of long texts that the language model reads.
     """
     if schema.modality == "text":
-        return TextEncoder(schema, models, seed)
+        return TextEncoder.fit(schema, models, reference, seed)
     if schema.modality == "image":
         return ImageEncoder.fit(schema, models, reference)
     return TableEncoder.fit(schema, reference)

@@ -5,16 +5,15 @@ from dataclasses import dataclass, replace
 from typing import Any, Self
 
 import numpy as np
-from PIL import Image, ImageFilter, ImageOps
+from PIL import Image, ImageOps
 
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.protocol.campaigns.policy import MIN_PICTURE_SIDE, ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment
-from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
+from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
 _THUMBNAIL_SIDE = 12
-_NOISE_LEVELS = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,22 +37,13 @@ class ImageEncoder:
         if not self.schema.is_picture:
             pixels = to_features(np.array([self._levels(item) for item in items]) * LIMIT)
             rows = Rows.of(items, pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
-            rows.quality[pixels.min(axis=1) == pixels.max(axis=1)] = Quality.ABSURD
-            return rows
+            return replace(rows, absurd=pixels.min(axis=1) == pixels.max(axis=1))
         photos = [self._photo(item) for item in items]
         thumbnails = _pixels([photo.resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)) for photo in photos])
         content = [alignment.prepare(photo) for photo in photos]
         texture = np.array([(_sharpness(photo), _grain(photo)) for photo in photos])
         rows = Rows.of(items, self._embed(photos), thumbnails, content)
         return replace(rows, texture=texture, signature=rows.features)
-
-    def degrade(self, items: Sequence[Item]) -> list[Features]:
-        """Return the features that photos would have without color, out of focus, with noise, and upside down."""
-        if not self.schema.is_picture:
-            return []
-        photos = [self._photo(item) for item in items]
-        changes = (_discolor, _blur, _add_noise, ImageOps.flip)
-        return [self._embed([change(photo) for photo in photos]) for change in changes]
 
     def _levels(self, item: Item) -> Values:
         return np.frombuffer(item.features, numpy_dtype(self.schema)).astype(np.float64) / self.white
@@ -90,17 +80,3 @@ def _difference_energy(photo: Image.Image, order: int) -> float:
     levels = np.asarray(photo, np.int64)
     differences = np.concatenate([np.diff(levels, order, axis).ravel() for axis in (0, 1)])
     return int(differences @ differences) / len(differences)
-
-
-def _discolor(photo: Image.Image) -> Image.Image:
-    return photo.convert("L").convert(photo.mode)
-
-
-def _blur(photo: Image.Image) -> Image.Image:
-    return photo.filter(ImageFilter.BoxBlur(max(1, photo.width // 64)))
-
-
-def _add_noise(photo: Image.Image) -> Image.Image:
-    levels = np.asarray(photo)
-    noise = np.random.RandomState(0).randint(-_NOISE_LEVELS, _NOISE_LEVELS + 1, levels.shape)
-    return Image.fromarray((levels + noise).clip(0, 255).astype(np.uint8))

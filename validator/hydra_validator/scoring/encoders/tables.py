@@ -13,12 +13,12 @@ from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import table_cells
-from hydra_validator.scoring.rows import LIMIT, Features, Quality, Rows, Values, hash_cells, to_features
+from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _INDICATOR = 28  # another category is then as far away as another value of a typical number
 _MAX_CATEGORIES = 63  # of a column that get a feature of their own
-_OFF_SCALE, _ABSURD = 1.5, 50  # spans
+_ABSURD = 50  # spans
 _NOVEL_CELLS = 3  # new names that a row may have even if they are most of it
 _SIGNATURE = 251
 _MAX_PAIRED = 32  # columns that are compared with each other
@@ -75,8 +75,7 @@ class TableEncoder:
         rows = Rows.of(items, features, features, content)
         farthest = np.abs(deviations).max(axis=1, initial=0)
         is_invented = novel.sum(axis=1) > max(_NOVEL_CELLS, cells.shape[1] // 2)
-        rows.quality[gaps.any(axis=1) | (farthest > _OFF_SCALE)] = Quality.INCOMPLETE
-        rows.quality[is_invented | (farthest > _ABSURD)] = Quality.ABSURD
+        rows.absurd[is_invented | (farthest > _ABSURD)] = True
         texture = np.column_stack([*levels, *deviations.T][:_MAX_PAIRED]).astype(np.float64)
         return replace(rows, texture=texture, signature=np.array([_signature(each) for each in content]))
 
@@ -85,10 +84,6 @@ class TableEncoder:
         varies = self.span > 0
         deviations = np.nan_to_num((numbers - self.center) / np.where(varies, self.span, 1))
         return np.where(varies, deviations, np.sign(deviations) * 2 * _INDICATOR / LIMIT)
-
-    def degrade(self, items: Sequence[Item]) -> list[Features]:
-        """Return nothing, since a row has no quality that could be lowered."""
-        return []
 
 
 def _cells(schema: ItemSchema, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import hashlib
 import itertools
 import re
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,6 +19,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
 
@@ -28,34 +30,57 @@ _TEXT_FEATURES = 512
 _TEXT_LENGTH = 400  # of an encoded text: single features seldom reach their limit
 _READ_WORDS = 12
 _PUNCTUATION = re.compile(r"""[.,;:!?'"()\u2018\u2019\u201c\u201d]""")
-_WORD, _LETTERS = re.compile(r"[^\W_]+"), re.compile(r"[^\W\d_]+")
+_COUNTED_TEXTS, _COUNTED_WORDS = 2048, 100
+_SYMBOLS, _LETTERS = re.compile(r"[\W_]+"), re.compile(r"[^\W\d_]+")
+_UNSPACED_LETTERS = re.compile(r"([\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff]+)")  # Thai, Lao, Myanmar and Khmer
+_RUN = 4  # of those letters, which stands for a word
 _HASHED_AT_ONCE = 16  # texts, since hashing takes many times their size in memory
-_BOUNDARY = re.compile(rb"[\0-\3]+")
 _SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
 
 
 @dataclass(frozen=True, slots=True)
 class TextEncoder:
-    """Encodes the texts of one campaign. The `seed` selects the words of a long text that the language model reads."""
+    """Encodes the texts of one campaign.
+
+    Attributes:
+        schema: Their form.
+        models: The campaign's pretrained models.
+        seed: Selects the words of a long text that the language model reads.
+        counted: The reference items whose words `pairs` counts.
+        pairs: In how many of them one word follows another. It is the language model for languages that have no other.
+    """
 
     schema: ItemSchema
     models: Models
     seed: int
+    counted: frozenset[bytes]
+    pairs: Counter[tuple[str, str]]
+
+    @classmethod
+    def fit(cls, schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> Self:
+        """Count the pairs of words in a reference, which is in random order."""
+        counted = frozenset(item.features for item in reference[:_COUNTED_TEXTS])
+        return cls(schema, models, seed, counted, Counter(pair for each in counted for pair in _word_pairs(each)))
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
         parts = self._parts(items)
         texts = [unicode.fold(" ".join(each)) for each in parts]
-        words = [_WORD.findall(text) or [text] for text in texts]
+        words = [_words(text) for text in texts]
         spelling = hash_characters([" ".join(each) for each in words])
         rows = Rows.of(items, self._embed(parts), spelling, [_hash_words(each) for each in words])
         if self.models.language is None:
             return rows
-        return replace(rows, texture=self._read(self.models.language, texts))
+        pair_gains = [self._read_pairs(item) for item in items]
+        return replace(rows, texture=np.column_stack([self._read(self.models.language, texts), pair_gains]))
 
-    def degrade(self, items: Sequence[Item]) -> list[Features]:
-        """Return the features that the items would have if they were misspelled."""
-        return [self._embed([[_misspell(text) for text in each] for each in self._parts(items)])]
+    def _read_pairs(self, item: Item) -> int:
+        """Return how many more of an item's pairs of words occur in other reference items forward than backward."""
+        pairs = _word_pairs(item.features)
+        own = Counter(pairs if item.features in self.counted else ())
+        forward = sum(self.pairs[pair] > own[pair] for pair in pairs)
+        backward = sum(self.pairs[second, first] > own[second, first] for first, second in pairs)
+        return forward - backward
 
     def _parts(self, items: Sequence[Item]) -> list[list[str]]:
         """Return each item's text, or its prompt and its reply."""
@@ -112,21 +137,25 @@ def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
     return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
 
 
-def decode_text(features: bytes) -> str:
-    """Decode an item's text, with its columns and messages as lines, so that every Python release reads it alike."""
-    return unicode.inert(_BOUNDARY.sub(b"\n", features.strip(b"\0\1\2\3")).decode(errors="replace"))
-
-
 def _normalize(text: str) -> str:
     return " ".join(_PUNCTUATION.sub("", text.lower()).split())
 
 
+def _words(folded: str) -> list[str]:
+    """Return the units that a copy shares with its source, in any script."""
+    words = []
+    for place, part in enumerate(_UNSPACED_LETTERS.split(_SYMBOLS.sub(" ", folded))):
+        if place % 2:
+            # A Han character is about as telling as a word, but any two Thai texts share most of their letters.
+            words += [part[start : start + _RUN] for start in range(max(1, len(part) - _RUN + 1))]
+        else:
+            words += unicode.words(part)
+    return words or folded.split() or [folded]
+
+
+def _word_pairs(encoded: bytes) -> set[tuple[str, str]]:
+    return set(itertools.pairwise(_words(unicode.fold(decode_text(encoded)))[:_COUNTED_WORDS]))
+
+
 def _hash_words(words: Sequence[str]) -> NDArray[np.uint32]:
     return hash_tokens([*words, *map(" ".join, itertools.pairwise(words))])
-
-
-def _misspell(text: str) -> str:
-    """Swap the second and third letter of every third word."""
-    words = text.split()
-    words[::3] = [word[:1] + word[2:0:-1] + word[3:] for word in words[::3]]
-    return " ".join(words)

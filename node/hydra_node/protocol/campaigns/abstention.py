@@ -1,0 +1,57 @@
+"""What a campaign's scorer cannot judge: thin classes, and languages other than the reference's main one.
+
+Three photos say little about a class, and English examples say nothing about Swahili. Such items are accepted as
+*unchecked*. Which they are follows from the reference and the policy alone, so the sponsor is told before it pays, and
+no contributor can exempt an item by making it strange.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns import languages
+from hydra_node.protocol.campaigns.coverage import distinct
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import decode_text
+
+UNCHECKED_PERCENT = 50
+"""The most that strangers' unchecked items earn together, of what the invited contributors leave of the reward."""
+_ALWAYS_THIN, _NEVER_THIN = 5, 20  # examples
+_OUTNUMBERED = 3  # between those, a class is thin if the usual one has this many times its examples
+_SAMPLE = 1024  # texts
+
+
+@dataclass(frozen=True, slots=True)
+class Abstention:
+    """The classes and languages of a campaign whose items are accepted unchecked.
+
+    Attributes:
+        thin_classes: The labels with too few examples, in ascending order.
+        languages: ISO 639 codes: the reference's main language, and then the unchecked ones. Empty without texts.
+    """
+
+    thin_classes: tuple[int, ...]
+    languages: tuple[str, ...]
+
+    @classmethod
+    def of(cls, schema: ItemSchema, reference: Sequence[Item], declared: Sequence[str] = ()) -> Self:
+        """Find them for a well-formed reference set and the `declared` languages."""
+        known = in_random_order(reference)
+        labels = [item.label for item in known]
+        counts = np.bincount(labels, minlength=schema.classes)
+        # Beside a hundred examples of the other classes, a classifier overlooks ten. Beside ten, it does not.
+        enough = np.clip(np.median(counts[labels]) / _OUTNUMBERED, _ALWAYS_THIN, _NEVER_THIN)
+        thin = tuple(np.flatnonzero(counts < enough).tolist())
+        if schema.modality != "text":
+            return cls(thin, ())
+        own = languages.languages_of([decode_text(item.features) for item in known[:_SAMPLE]])
+        return cls(thin, tuple(dict.fromkeys([*own, *declared])))
+
+
+def in_random_order(reference: Sequence[Item]) -> list[Item]:
+    """Return the distinct items sorted by hash. Any part is then a fair sample, whatever the sponsor's order."""
+    return sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())

@@ -1,0 +1,50 @@
+"""How much is a valid, new item needed? The less the reference has of its kind, the more.
+
+Anybody can make an item that is far from the reference, by inventing or spoiling it. So need raises the pay of invited
+contributors only.
+"""
+
+from dataclasses import dataclass
+from typing import Self
+
+import numpy as np
+
+from hydra_validator.scoring.neighbors import nearest, squared_distances
+from hydra_validator.scoring.rows import Features, Rows, Values
+
+_NEIGHBORS, _SAMPLE = 5, 256
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """The gaps in a reference. An item's gap is its distance to the nearest reference items, relative to that to all.
+
+    Attributes:
+        reference: Its features (n, d), in random order.
+        usual: The sorted gaps (n,) of its own items.
+        scarcity: The need (classes,) for each class, from 0 if it has an equal share to 1/2 if it is absent.
+    """
+
+    reference: Features
+    usual: Values
+    scarcity: Values
+
+    @classmethod
+    def fit(cls, reference: Rows, classes: int) -> Self:
+        """Fit on a reference in random order."""
+        usual = np.sort(_gaps(reference.features, reference.features, leave_one_out=True))
+        counts = np.bincount(reference.labels, minlength=classes)
+        missing = np.maximum(0, 1 - counts * classes / len(reference))
+        return cls(reference.features, usual, np.square(missing) / 2)
+
+    def measure(self, rows: Rows) -> Values:
+        """Return the need (n,) for each item, from 0 to 1."""
+        rank = np.searchsorted(self.usual, _gaps(rows.features, self.reference)) / len(self.usual)
+        # The eighth power keeps the bonus for real gaps: items that are like the reference get a ninth on average.
+        return np.asarray(np.maximum(np.square(np.square(np.square(rank))), self.scarcity[rows.labels]))
+
+
+def _gaps(features: Features, reference: Features, *, leave_one_out: bool = False) -> Values:
+    to_nearest = nearest(features, reference, _NEIGHBORS, leave_one_out=leave_one_out).sum(axis=1)
+    to_all = squared_distances(reference[:_SAMPLE], features).sum(axis=0)
+    return np.asarray(to_nearest / np.maximum(to_all, 1))

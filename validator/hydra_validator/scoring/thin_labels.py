@@ -1,0 +1,72 @@
+"""What can still be said about the labels of a class that the reference hardly knows?
+
+Whatever the class is like, it is unlike the other classes. So the items that a submission gives its label must differ,
+as a group, from those with any other label. That exposes common items under a thin label, and thin labels that were
+drawn at random. It does not expose two thin labels that were swapped throughout, nor a different topic.
+"""
+
+import math
+
+import numpy as np
+
+from hydra_validator.scoring.evidence import percentile, select_junk
+from hydra_validator.scoring.neighbors import squared_distances
+from hydra_validator.scoring.rows import Mask, Rows, Values
+
+_AT_ONCE = 256  # items of a submission that vouch for each other
+_LEAST_MEMBERS = 3
+_TYPICAL_PERCENTILE = 80
+_HONEST_RATE, _JUNK_RATE = 0.5, 0.85  # the first is for classes that overlap; distinct ones have far fewer flags
+
+
+def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
+    """Return the items of one submission whose thin label is rejected.
+
+    Args:
+        reference: A sample of the reference.
+        rows: At least one item, in random order.
+        is_distrusted: Whether the submission has other wrong labels. Then a single flag rejects an item.
+    """
+    parts = np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE))
+    likeness = np.concatenate([_likeness_to_rival(reference, rows.take(part)) for part in parts])
+    measured = ~np.isnan(likeness)
+    flagged = likeness[measured] > 0
+    rejected = np.zeros(len(rows), np.bool_)
+    rejected[measured] = select_junk(likeness[measured], flagged, _HONEST_RATE, _JUNK_RATE) | (flagged & is_distrusted)
+    return rejected
+
+
+def _likeness_to_rival(reference: Rows, rows: Rows) -> Values:
+    """Return by how much (n,) each item is more like its nearest other class than that class's own outliers are.
+
+    It is NaN where the label is not thin, or where a class has too few members to tell.
+    """
+    likeness = np.full(len(rows), np.nan)
+    labels = np.concatenate([rows.labels, reference.labels])
+    classes = np.flatnonzero(np.bincount(labels) >= _LEAST_MEMBERS)
+    judged = np.flatnonzero(rows.thin & np.isin(rows.labels, classes))
+    if len(classes) < 2 or not len(judged):
+        return likeness
+
+    is_member = labels[:, None] == classes
+    to_center = _to_centers(Rows.join([rows, reference]), is_member)
+    for place in judged:
+        own = is_member[place].argmax()
+        rival = np.where(is_member[place], np.inf, to_center[place]).argmin()
+        # If the item really belongs to the rival, it leans toward its label no more than the rival's members do.
+        lean = to_center[:, rival] - to_center[:, own]
+        likeness[place] = percentile(lean[is_member[:, rival]], _TYPICAL_PERCENTILE) - lean[place]
+    return likeness
+
+
+def _to_centers(rows: Rows, is_member: Mask) -> Values:
+    """Return the squared distances (n, classes) to the classes' true means, estimated without the item itself.
+
+    The distance to the mean of a few members would be too large, which would count against small classes.
+    """
+    distances = squared_distances(rows.features, rows.features)
+    to_members = np.column_stack([distances[:, members].sum(axis=1) for members in is_member.T])
+    own_share = to_members * is_member
+    others = is_member.sum(axis=0) - is_member
+    among_others = own_share.sum(axis=0) - 2 * own_share
+    return np.asarray(to_members / others - among_others / (2 * others * (others - 1)))
