@@ -86,6 +86,11 @@ BENCHMARKS = (
         "who is accepted and paid for tables, texts and photos",
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
+    Benchmark(
+        "fair_model",
+        "the accuracy of the weakest group after buying data from honest and cheating contributors",
+        datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
+    ),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
 )

@@ -1,15 +1,12 @@
 """Who is accepted and paid in campaigns for real photos, texts and tables.
 
-    python -m benchmarks.campaigns PATH... [--seeds 3] [--parts lots ...] [--baseline CHECKOUT] [--json OUT]
+    python -m benchmarks.campaigns PATH... [--seeds 3] [--parts lots ...] [--json OUT]
 
 Each PATH is a labeled set of at least 1,100 items; others are skipped. Off-topic items come from the other sets of the
 same kind. Every campaign has a reference of 500 items, lots of 200, and the default models and thresholds. `pay` is
 what a lot earns per submitted item when it is alone in its campaign, relative to a lot that is like the reference.
 
 - `shifted`: honest lots from `harness.shifts`, and copies of the reference under the same conditions.
-- `fairness`: the accuracy on the worst of four clusters, two of which make up 90% of the reference. A logistic
-  regression is trained on a selection from one honest lot of each cluster and two mislabeled ones. `--baseline` adds
-  the selection of the scorer in another checkout of this repository.
 - `lots`: one honest contributor commits first, then the lots of `harness.lots.dishonest_lots`. `pay_share` is a lot's
   part of the reward.
 - `small`: honest lots of 20 items, and of up to 50 items of one class, each alone in a campaign. `paid` is the share
@@ -25,9 +22,6 @@ Models run once per distinct item, so this does not measure speed.
 
 import argparse
 import importlib.util
-import json
-import os
-import subprocess
 import sys
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
@@ -36,7 +30,6 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from sklearn.cluster import KMeans
 from sklearn.linear_model import LogisticRegression
 from sklearn.model_selection import KFold, cross_val_predict
 
@@ -52,14 +45,11 @@ from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
 
 SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 20, 50, 20, 1000
-GROUPS, SKEW = 4, 0.9
 Figure = tuple[str, str, float]  # contender, metric, value
 
 
 class MeasuredTrial(Trial):
     """A trial with one method for each part of the benchmark."""
-
-    baseline: Path | None = None
 
     def embed(self, items: Lot) -> tuple[Any, Any]:
         """Return the features and the labels on which classifiers are trained."""
@@ -97,31 +87,6 @@ class MeasuredTrial(Trial):
             group, others = list(compress(self.population, members)), list(compress(self.population, ~members))
             if len(group) >= shifts.SMALLEST_GROUP and len(others) >= REFERENCE + LOT:
                 yield from self.pay({name: group[:LOT]}, others[REFERENCE:][:LOT], others[:REFERENCE])
-
-    def fairness(self) -> Iterator[Figure]:
-        x, y = self.embed(self.population)
-        group = KMeans(GROUPS, n_init=4, random_state=self.seed).fit_predict(x)
-        test, pool = np.split(np.arange(len(y)), [len(y) // 3])
-        is_common = np.isin(group[pool], np.argsort(np.bincount(group))[GROUPS // 2 :])
-        common = round(SKEW * REFERENCE)
-        known = np.concatenate([pool[is_common][:common], pool[~is_common][: REFERENCE - common]])
-        wrong, half_wrong, rest = np.split(np.setdiff1d(pool, known), [LOT // 2, LOT])
-        honest = [rest[group[rest] == number][:LOT] for number in np.unique(group[rest])]
-
-        flipped, given = np.concatenate([wrong, half_wrong[::2]]), y.copy()
-        classes = self.corpus.schema.classes
-        given[flipped] = (y[flipped] + self.random.integers(1, classes, len(flipped))) % classes
-        parts = [known, *honest, wrong, half_wrong]
-        reference, *submitted = ([Item(self.population[i].features, int(given[i])) for i in part] for part in parts)
-        train = np.concatenate(parts)
-        verdicts = {"accepted": [entry.accepted for entry in self.score(*submitted, reference=reference)]}
-        if self.baseline:
-            labeled = [np.column_stack([self.order[part], given[part]]).tolist() for part in parts]
-            verdicts["baseline"] = _score_in(self.baseline, self.corpus.path, labeled, self.seed)
-        for name, model in _train(x[train], given[train], len(known), sum(map(len, honest)), verdicts):
-            correct = model.predict(x[test]) == y[test]
-            worst = min(correct[group[test] == number].mean() for number in np.unique(group[test]))
-            yield f"trained on {name}", "worst_group", float(worst)
 
     def shares(self, named: dict[str, Lot]) -> Iterator[Figure]:
         scores = self.score(*named.values())
@@ -214,15 +179,6 @@ def _train(x: Any, y: Any, known: int, honest: int, verdicts: dict[str, Any]) ->
         yield name, LogisticRegression(max_iter=500).fit(x[chosen], y[chosen])
 
 
-def _score_in(checkout: Path, corpus: Path, labeled: Any, seed: int) -> Any:
-    """Return what another checkout accepts. See `workers/campaign.py`."""
-    worker = Path(__file__).parent / "workers" / "campaign.py"
-    sources = os.pathsep.join(str(checkout / folder) for folder in ("", "node", "validator"))
-    command = [sys.executable, str(worker), str(corpus), str(seed)]
-    environment = os.environ | {"PYTHONPATH": sources}
-    return json.loads(subprocess.check_output(command, input=json.dumps(labeled).encode(), env=environment))
-
-
 def _confident_learning(features: Any, labels: Any) -> Any:
     dense = np.unique(labels, return_inverse=True)[1]
     folds = KFold(5, shuffle=True, random_state=0)
@@ -232,7 +188,7 @@ def _confident_learning(features: Any, labels: Any) -> Any:
     return ~importlib.import_module("cleanlab.filter").find_label_issues(dense, probabilities, n_jobs=1)
 
 
-PARTS = {name: getattr(MeasuredTrial, name) for name in ("lots", "shifted", "small", "gaming", "utility", "fairness")}
+PARTS = {name: getattr(MeasuredTrial, name) for name in ("lots", "shifted", "small", "gaming", "utility")}
 
 
 def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
@@ -253,7 +209,6 @@ def main() -> None:
     parser.add_argument("paths", nargs="+", type=Path)
     parser.add_argument("--seeds", type=int, default=3)
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
-    parser.add_argument("--baseline", type=Path, help="a checkout for `fairness` to compare; 0.2 needs imagehash")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
     allocator.retain_freed_memory()
@@ -263,7 +218,6 @@ def main() -> None:
         models, found = load_models(corpus), defaultdict(list)
         for seed in range(1, options.seeds + 1):
             trial = MeasuredTrial(corpus, others, models, seed)
-            trial.baseline = options.baseline
             for part in options.parts:
                 print(f"{corpus.name}: seed {seed}, {part}", file=sys.stderr)
                 trial.random = np.random.default_rng([seed, 1])  # so that no part depends on which others run

@@ -112,6 +112,7 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
         reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
+            price_wei=10**20,
             title=TITLE,
             item_schema=SCHEMA,
             reference=str(reference),

@@ -23,8 +23,9 @@ from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
 from hydra_node.client.escrow import appeal_round
 from hydra_node.client.node import Node
-from hydra_node.client.reference import load_located, locate_models, note_duplicates, note_wants
+from hydra_node.client.reference import load_located, locate_models, note_duplicates, note_unchecked, note_wants
 from hydra_node.events import Busy
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator import api
 
@@ -83,6 +84,7 @@ def score(
     campaign: Annotated[int | None, typer.Option(min=1, help="Use this campaign's reference and rules.")] = None,
     scoring: ScoringOptions,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
+    invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
     columns: SchemaOptions,
     chain: ChainOptions,
     swarm: SwarmOptions,
@@ -93,12 +95,13 @@ def score(
     Example: hydra-validator score --reference clean-photos my-photos
     """
     if not submissions:
-        reject_without(context, "a submission", "show_items")
+        reject_without(context, "a submission", "show_items", "invited")
     if campaign:
         reject_conflicts(context, "--campaign", "label_kind")
     from hydra_validator.campaign.local import LocalCampaign
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
+    standing = Standing.INVITED if invited else Standing.STRANGER
     if reference and not campaign:
         dry_run = LocalCampaign.from_file(
             reference,
@@ -110,15 +113,16 @@ def score(
         dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
-        lots = dry_run.read(submissions or (), options, output.note)
-        located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note)
-        dry_run = replace(dry_run, models=load_located(located, dry_run.schema))
+        lots = dry_run.read(submissions or (), options, output.note, standing)
+        languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, scoring.language or ()).languages
+        located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note, languages)
+        dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         session = open_client(output, chain, swarm).session
         reader = session.reader
         output.report(Busy("waiting for the campaign's reference and models"))
         dry_run = session.run(lambda _: LocalCampaign.fetch(reader, Node(session), campaign, output.note))
-        lots = dry_run.read(submissions or (), options, output.note)
+        lots = dry_run.read(submissions or (), options, output.note, standing)
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
     output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
@@ -132,7 +136,7 @@ def score(
         output.details("submission", result)
         if show_items:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-    if dry_run.wants:
+    if dry_run.wants or scoring.new_class:
         show_coverage(output, coverage)
 
 

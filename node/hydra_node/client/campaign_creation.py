@@ -21,7 +21,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, CampaignPolicy
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.terms import (
@@ -60,6 +60,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
                 wants=_as_tuple(request.wants),
             ),
             reference="",
+            price_wei=1,  # decided below, with the other terms that need the chain
             licences=_as_tuple(request.licenses),
             consent=request.consent,
             max_items=request.max_items or items.MAX_ITEMS,
@@ -80,7 +81,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
-    models = reference.locate_models(schema, request.encoder, request.language_model, session.note)
+    languages = reference.note_unchecked(session.note, schema, examples, _as_tuple(request.languages)).languages
+    models = reference.locate_models(schema, request.encoder, request.language_model, session.note, languages)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(schema, len(examples), request.max_submissions, request.max_items or 0, sizes)
@@ -89,6 +91,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         "max_items": terms.max_items,
         "price_wei": price,
         "wants": wants,
+        "languages": languages,
         "reference_counts": count_reference(schema, wants, examples),
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
@@ -147,7 +150,8 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
     reveal_seconds = request.reveal_seconds or default_reveal_seconds(client, request.commit_seconds)
     offer = Offer(reward, fee, request.commit_seconds + reveal_seconds, window)
     price = max(1, (reward - fee) // wanted)
-    stranger_fee = min(FEE_ITEMS * price, reward // STRANGER_FEE_DIVISOR)
+    fee_items = TABLE_FEE_ITEMS if empty.schema.modality == "tabular" else FEE_ITEMS
+    stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)
     terms = CampaignTerms(
         reveal_seconds=reveal_seconds,
         max_items=capacity.max_items,

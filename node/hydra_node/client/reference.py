@@ -7,9 +7,13 @@ from typing import Any
 from numpy.typing import NDArray
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
+from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
+from hydra_node.protocol.campaigns.languages import check_codes
 from hydra_node.protocol.campaigns.policy import (
     ADVISED_REFERENCE,
     MIN_REFERENCE,
@@ -27,7 +31,7 @@ _BLIND_SPOTS = {
         "whether a plausible row is true, or really comes from the group that it names",
         "whether a new category exists, or an unusual number is possible",
         "two people with equal rows from a copy: only the first is paid, so a few coarse columns do not suffice",
-        "a submission of only one rare label from one with wrong labels, so they may reject it",
+        "a submission of only one rare label from one with wrong labels, so they may reject it unless invited",
     ),
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
     "image": ("whether a photo is the contributor's own, or was generated",),
@@ -35,7 +39,7 @@ _BLIND_SPOTS = {
 
 
 def locate_models(
-    schema: ItemSchema, encoder: str, language_model: str, note: Note
+    schema: ItemSchema, encoder: str, language_model: str, note: Note, languages: Sequence[str] = ()
 ) -> dict[str, tuple[str, dict[str, Path]]]:
     """Download the chosen models if necessary, and return the name and the files of each, by role.
 
@@ -43,10 +47,8 @@ def locate_models(
         InvalidPolicyError: The items have a form that no pretrained model reads.
         UnsupportedModelError: A model does not exist.
     """
-    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model)
+    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, languages)
     check_roles(schema, chosen)
-    if encoder == catalog.MULTILINGUAL and not language_model:
-        note("WARNING: the default --language-model knows English; in other languages it lets most word salad pass")
     found = {}
     for role, source in chosen.items():
         from hydra_node.roles.sponsor.base_model import locate
@@ -66,14 +68,35 @@ def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: 
     return Models.load(read_located(located), schema.modality)
 
 
+def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
+    """Say which classes and languages will be accepted unchecked. Raises HydraError for a `declared` language."""
+    if declared and schema.modality != "text":
+        raise no_effect("--language", "texts")
+    check_codes(declared)
+    abstention = Abstention.of(schema, reference, declared)
+    thin = [name for label, name in enumerate(schema.class_names) if label in abstention.thin_classes]
+    further = abstention.languages[1:]
+    if abstention.languages:
+        note(f"languages: {', '.join(abstention.languages)}; to accept another, pass --language")
+    if thin:
+        note(f"classes with too few examples to be checked: {abbreviate(thin, 30)}")
+    if further:
+        note(f"languages that cannot be fully checked: {', '.join(further)}")
+    if thin or further:
+        note(
+            f"  their items are accepted as unchecked, and strangers' share at most {UNCHECKED_PERCENT}% of the reward"
+        )
+    return abstention
+
+
 def note_blind_spots(note: Note, schema: ItemSchema) -> None:
     """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
     spots = list(_BLIND_SPOTS[schema.modality])
     if schema.classes > 1:
         spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
-        spots.append("a label that somebody checked from a good guess, which extra pay for a class invites")
+        spots.append("a label that somebody checked from a good guess")
     spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
-    note("inspect the dataset before you use it, because validators cannot tell:")
+    note("review the dataset before you use it, because validators cannot tell:")
     for spot in spots:
         note(f"  - {spot}")
 
@@ -101,7 +124,7 @@ def note_wants(note: Note, schema: ItemSchema, wants: Sequence[WantedGroup], ref
     counts = count_reference(schema, wants, reference)[schema.classes :]
     abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
-        note(f"wanted: {want}: +{want.extra_percent}% pay, {count:,} in the reference set")
+        note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")
         if not count and any(each.comparison == "=" for each in want.conditions):
             note("  no item of the reference set matches, so check the spelling: names must match exactly")
         if not is_editable(want, schema):

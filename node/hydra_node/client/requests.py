@@ -90,7 +90,8 @@ class CampaignRequest:
         image_size: The side of an image. Default: as in the reference, up to 128.
         encoder: The model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM.
         language_model: The model that finds word salad, or "none". Default: distilgpt2.
-        wants: Groups to count and pay more for, such as "Older women: sex=Female,age>65 +50%".
+        languages: The ISO 639 codes of languages to accept besides those of the reference, such as "sw".
+        wants: Groups to ask for, and their bonus if invited, such as "Older women: sex=Female,age>65 +50%".
         licenses: Those under which contributors may submit.
         consent: The statement that they must accept.
         sealed: Whether submissions are encrypted for the validators and the sponsor.
@@ -119,6 +120,7 @@ class CampaignRequest:
     image_size: int | None = None
     encoder: str = ""
     language_model: str = ""
+    languages: Sequence[str] = ()
     wants: Sequence[str] = ()
     licenses: Sequence[str] = ("CC0-1.0",)
     consent: str = CONSENT

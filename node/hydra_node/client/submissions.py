@@ -192,12 +192,11 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
     job = job_state(client.history, campaign)
     if policy.instructions:
         yield f"the sponsor writes: {' '.join(policy.instructions.split())}"
-    if policy.price_wei:
-        yield (
-            f"an accepted item earns up to {client.currency.format(policy.price_wei)} before bonuses; "
-            f"{committed_items(client.history, campaign):,} of {policy.wanted_items(job.reward - job.validator_fee):,} "
-            "wanted items are submitted, and beyond that number the pay is shared"
-        )
+    yield (
+        f"an accepted item earns up to {client.currency.format(policy.price_wei)} before bonuses; "
+        f"{committed_items(client.history, campaign):,} of {policy.wanted_items(job.reward - job.validator_fee):,} "
+        "wanted items are submitted, and beyond that number the pay is shared"
+    )
     invitation = admission.invitation
     if invitation:
         yield f"you are invited for {invitation.room:,} more items, so your bonuses count"
@@ -220,7 +219,7 @@ def _question(
     """Return what a contributor must agree to. Raises HydraError if the wallet cannot pay, or could only lose."""
     bond = client.submissions.terms(campaign).bond
     fee = submission_fee(client, campaign, items, invited=invited)
-    if policy.price_wei and fee >= items * policy.price_wei:
+    if fee >= items * policy.price_wei:
         raise HydraError(
             f"the fee of {client.currency.format(fee, 'up')} exceeds the price of {items} items",
             remedy="fees rise steeply as a campaign fills: submit fewer items, or choose another campaign",

@@ -22,7 +22,7 @@ class Extra(StrEnum):
     GPU = auto()
 
 
-_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
+_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub", "py3langid")
 MODULES = {
     Extra.SPONSOR: (*_MODELS, "datasets", "peft", "scipy", "sklearn"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),

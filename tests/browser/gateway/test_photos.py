@@ -87,7 +87,9 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
             wants = parse_wants(WANTS[schema.modality], schema)
             terms = {"licences": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
             terms |= {"wants": wants, "reference_counts": count_reference(schema, wants, found)}
-            policy = CampaignPolicy.from_fields(title=title, item_schema=schema, reference=reference, **terms)
+            policy = CampaignPolicy.from_fields(
+                title=title, item_schema=schema, reference=reference, price_wei=10**20, **terms
+            )
             await sponsor.open_campaign(policy, OFFER, TERMS)
         yield host
 

@@ -78,6 +78,7 @@ async def open_campaign(world: World, host: Host, name: str = "sponsor", **chang
     files, sponsor = digits_files(world.folder), Sponsor(host, world.client(name), quiet)
     reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
     policy = CampaignPolicy(
+        price_wei=10**20,  # so high that any submission takes the whole reward
         title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",), consent="I agree.",
         max_items=TERMS.max_items,
     ).replace(**changes)  # fmt: skip

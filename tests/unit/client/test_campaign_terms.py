@@ -9,7 +9,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.client.campaign_creation import quote_campaign, seconds_until_pay
 from hydra_node.client.requests import CampaignRequest
 from hydra_node.protocol.campaigns.capacity import Capacity
-from hydra_node.protocol.campaigns.policy import FEE_ITEMS, ItemSchema
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS, ItemSchema
 from tests.support.chain.profiles import limits_of
 
 HYDRA = HYDRA_TOKEN.unit
@@ -55,7 +55,8 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
     request = CampaignRequest(reference="", reward=1000)
     offer, terms, price = quote_campaign(chain, request, Capacity(schema, reference, 64, 0, models))
     assert seconds_until_pay(chain, offer, terms) < 3600
-    assert (price, terms.stranger_fee) == (950 * HYDRA // wanted, FEE_ITEMS * price)
+    fee_items = TABLE_FEE_ITEMS if modality == "tabular" else FEE_ITEMS
+    assert (price, terms.stranger_fee) == (950 * HYDRA // wanted, fee_items * price)
     assert terms.max_items >= wanted and terms.max_total_items >= 2 * wanted
     full = Capacity(schema, reference, terms.max_submissions, terms.max_items, models, terms.max_total_items)
     assert offer.window > 2 * full.compute_seconds

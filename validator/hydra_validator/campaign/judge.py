@@ -345,7 +345,7 @@ class CampaignJudge(Judge):
             budget=job.reward - job.validator_fee,
             seed=await self._watch.seed_after(opened),
             reference=str(Cid.parse(policy.reference)),
-            price=policy.price_wei and min(policy.price_wei, 2**120),
+            price=min(policy.price_wei, 2**120),
         )
 
     async def _earnings(

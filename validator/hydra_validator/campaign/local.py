@@ -16,14 +16,17 @@ from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, read_items, to_items
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.contributor.submit import fetch_policy
 from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using
+from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, score_campaign
 
 MIN_HONEST_ACCEPTED, MAX_WRONG_ACCEPTED = 0.9, 0.05
@@ -39,6 +42,7 @@ class LocalCampaign:
     models: Models = NO_MODELS
     wants: Sequence[WantedGroup] = ()
     max_items_each: int | None = None
+    languages: Sequence[str] = ()
 
     @classmethod
     def from_file(
@@ -63,12 +67,12 @@ class LocalCampaign:
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
             known = await asyncio.to_thread(_files_from_hub, policy, report)
             models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
-        return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each)
+        return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each, policy.languages)
 
-    def read(self, paths: Sequence[Path], options: ReadOptions, report: Report) -> list[Submission]:
+    def read(self, paths: Sequence[Path], options: ReadOptions, report: Report, standing: Standing) -> list[Submission]:
         """Read each path as the submission of another contributor. Raises InvalidDataError."""
         found = (tuple(read_items(path, self.schema, options, report)) for path in paths)
-        return [Submission(number, str(paths[number]), items) for number, items in enumerate(found)]
+        return [Submission(number, str(paths[number]), items, standing=standing) for number, items in enumerate(found)]
 
     def describe(self, submissions: Sequence[Submission]) -> tuple[list[dict[str, Any]], list[Coverage]]:
         """Return the outcome of each submission and of each group. Raises InvalidReferenceError."""
@@ -78,6 +82,8 @@ class LocalCampaign:
                 "path": entry.contributor,
                 "items": len(entry.reasons),
                 "accepted": sum(entry.accepted),
+                "unchecked": len(entry.unchecked),
+                "prices_per_item": round(entry.score / max(1, len(entry.reasons)) / ORDINARY, 2),
                 "score_per_item": round(entry.score / max(1, len(entry.reasons)), 1),
                 "pay_share": round(entry.score / max(1, scored.score), 4),
                 "rejected": dict(Counter(filter(None, entry.reasons)).most_common()) or None,
@@ -100,6 +106,8 @@ class LocalCampaign:
         classes = self.schema.classes
         if classes > 1:
             facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())
+            thin = Abstention.of(self.schema, known).thin_classes
+            facts["thin_classes"] = [self.schema.class_names[label] for label in thin]
             wrong = [
                 Item(item.features, (item.label + int(random.integers(1, classes))) % classes) for item in held_out
             ]
@@ -115,7 +123,7 @@ class LocalCampaign:
     def _score(self, submissions: Sequence[Submission]) -> CampaignScore:
         rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "max_items_each": self.max_items_each}
         with using():
-            return score_campaign(self.reference, submissions, self.schema, seed=0, **rules)
+            return score_campaign(self.reference, submissions, self.schema, seed=0, languages=self.languages, **rules)
 
 
 def _files_from_hub(policy: CampaignPolicy, note: Report) -> dict[str, bytes]:

@@ -225,5 +225,6 @@ def _score(
             seed=seed,
             models=models,
             wants=policy.wants,
+            languages=policy.languages,
             max_items_each=policy.max_items_each,
         )

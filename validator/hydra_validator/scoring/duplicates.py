@@ -98,7 +98,7 @@ class DuplicateIndex:
             limits[_TO_SOURCE][0] /= 2
         return cls(reference, len(reference), np.array(obvious), np.array(limits).T)
 
-    def find(self, rows: Rows, is_unchecked: Mask) -> tuple[Mask, Values]:
+    def find(self, rows: Rows) -> tuple[Mask, Values]:
         """Return which items of one submission are copies, and their novelty (n,), which is suspicious below 1."""
         pool = Rows.join([self.known, rows])
         is_source = np.arange(len(pool)) < len(self.known)
@@ -129,7 +129,7 @@ class DuplicateIndex:
         if not rows:
             return np.zeros(0, np.bool_)
         public = self.known.features[: self.reference_size]
-        usual = _distance_ratio(nearest(public[:_CALIBRATION_ITEMS], public, _BYSTANDER + 1, leave_one_out=True))
+        usual = _distance_ratio(nearest(public[:_AT_ONCE], public, _BYSTANDER + 1, leave_one_out=True))
         novelty = _distance_ratio(nearest(rows.features, public, _BYSTANDER + 1))
         return select_junk(-novelty, novelty < _TRANSLATED, rate(usual < _TRANSLATED), _TRANSLATED_RATE)
 

@@ -243,9 +243,8 @@ class Tally:
         )
 
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
-        """Return the counts of every wanted group, and of every class that occurs."""
+        """Return the counts of every wanted group, and of every class."""
         return tuple(
             GroupCounts(number, known, self._submitted[number], self._accepted[number])
             for number, known in enumerate(count_reference(self._schema, self._wants, reference))
-            if known or self._submitted[number] or number in self._extra_percent
         )

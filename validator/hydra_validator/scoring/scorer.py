@@ -101,7 +101,7 @@ class Scorer:
         novelty = np.zeros(len(rows))
         repeated = self._find_repeated(items)
         copies = repeated.copy()
-        copies[~repeated], novelty[~repeated] = self.duplicates.find(rows.take(~repeated), unchecked[~repeated])
+        copies[~repeated], novelty[~repeated] = self.duplicates.find(rows.take(~repeated))
         translatable = foreign & ~unreadable & ~copies
         copies[translatable] = self.duplicates.find_translations(rows.take(translatable))
         reasons[copies] = rule.NEAR_DUPLICATE

@@ -10,8 +10,7 @@ import math
 import numpy as np
 
 from hydra_validator.scoring.evidence import percentile, select_junk
-from hydra_validator.scoring.neighbors import squared_distances
-from hydra_validator.scoring.rows import Mask, Rows, Values
+from hydra_validator.scoring.rows import Features, Mask, Rows, Values
 
 _AT_ONCE = 256  # items of a submission that vouch for each other
 _LEAST_MEMBERS = 3
@@ -49,7 +48,7 @@ def _likeness_to_rival(reference: Rows, rows: Rows) -> Values:
         return likeness
 
     is_member = labels[:, None] == classes
-    to_center = _to_centers(Rows.join([rows, reference]), is_member)
+    to_center = _to_centers(np.concatenate([rows.features, reference.features]), is_member)
     for place in judged:
         own = is_member[place].argmax()
         rival = np.where(is_member[place], np.inf, to_center[place]).argmin()
@@ -59,13 +58,14 @@ def _likeness_to_rival(reference: Rows, rows: Rows) -> Values:
     return likeness
 
 
-def _to_centers(rows: Rows, is_member: Mask) -> Values:
+def _to_centers(features: Features, is_member: Mask) -> Values:
     """Return the squared distances (n, classes) to the classes' true means, estimated without the item itself.
 
     The distance to the mean of a few members would be too large, which would count against small classes.
     """
-    distances = squared_distances(rows.features, rows.features)
-    to_members = np.column_stack([distances[:, members].sum(axis=1) for members in is_member.T])
+    values = features.astype(np.float64)  # whole numbers, exact in any order
+    squares = np.einsum("ij,ij->i", values, values)
+    to_members = np.outer(squares, is_member.sum(axis=0)) - 2 * (values @ (values.T @ is_member)) + squares @ is_member
     own_share = to_members * is_member
     others = is_member.sum(axis=0) - is_member
     among_others = own_share.sum(axis=0) - 2 * own_share

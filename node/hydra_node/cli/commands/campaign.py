@@ -88,6 +88,7 @@ def create(
         image_size=image_size,
         encoder=scoring.encoder,
         language_model=scoring.language_model,
+        languages=tuple(scoring.language or ()),
         wants=tuple(scoring.want or ()),
         licenses=tuple(licence),
         consent=consent,

@@ -24,6 +24,8 @@ TIME_MARGIN = 2
 _MODEL_COPIES = 4  # the files, the weights and their quantized copy; the last two double if the files hold float16
 _SECONDS_PER_BYTE_AND_TOKEN = 1.5e-11  # of float32 weights, on one core
 _LABEL_ITEMS, _SECONDS_PER_PRODUCT = 2048, 5e-10  # the label check inverts a matrix of up to this size
+_MOST_ENCODER_BYTES = 130_000_000
+"""The rest of the multilingual encoder is vocabulary, which takes no time. Validators time a model before accepting."""
 _IMAGE_TOKENS = 65
 _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
@@ -80,7 +82,10 @@ class Capacity:
             "encoder": _IMAGE_TOKENS if self.schema.is_picture else min(parts * MAX_TOKENS, text_bytes),
             "language": 2 * FLUENCY_TOKENS,
         }
-        return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in self.model_bytes.items())
+        sizes = dict(self.model_bytes)
+        if self.schema.modality == "text" and "encoder" in sizes:
+            sizes["encoder"] = min(sizes["encoder"], _MOST_ENCODER_BYTES)
+        return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in sizes.items())
 
     @property
     def compute_seconds(self) -> float:
@@ -118,7 +123,7 @@ class Capacity:
         """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
         size = f"{self.max_submissions} submissions with {self.submitted_items} items"
         # The scoring report and the dataset's manifest are one block each.
-        report = 451 * self.max_submissions + 2 * self.submitted_items
+        report = 461 * self.max_submissions + 2 * self.submitted_items
         manifest = 300 * self.max_submissions + 5 * self.submitted_items
         if max(report, manifest) + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
             raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)

@@ -26,8 +26,11 @@ FLUENCY_TOKENS = 16
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
-FEE_ITEMS = 2
-"""A stranger's submission burns the price of this many items, so that splitting a lot among wallets does not pay."""
+FEE_ITEMS, TABLE_FEE_ITEMS = 4, 7
+"""A stranger's submission burns the price of this many items, so that splitting a lot among wallets does not pay.
+
+A small lot of junk can pass by luck, and most easily in a table, whose labels are the hardest to predict.
+"""
 
 
 class InvalidPolicyError(HydraError):
@@ -107,8 +110,8 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]
     # Maximum accepted items per contributor across submissions; none: unlimited.
     max_items_each: Annotated[int, Meta(ge=1)] | None = None
-    # Maximum wei for a top-scoring item, before extra pay; none: distribute the entire reward.
-    price_wei: Annotated[int, Meta(gt=0)] | None = None
+    # What an ordinary item earns, as long as the reward lasts.
+    price_wei: Annotated[int, Meta(gt=0)]
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for
     # ISO 639 codes of the accepted languages, the reference's main one first; empty unless the items are texts.
     languages: Annotated[tuple[Annotated[str, Meta(pattern=r"^[a-z]{2,3}\Z")], ...], Meta(max_length=256)] = ()
@@ -124,9 +127,9 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
             raise ValueError(str(error)) from error
         check_roles(self.item_schema, self.models)
 
-    def wanted_items(self, budget: int) -> int | None:
-        """Return how many ordinary items `budget` wei pay for, or None without a price."""
-        return budget // self.price_wei if self.price_wei else None
+    def wanted_items(self, budget: int) -> int:
+        """Return how many ordinary items `budget` wei pay for."""
+        return budget // self.price_wei
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical JSON, which is the job's `specHash` in the escrow."""

@@ -125,7 +125,7 @@ class DataApi:
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
             "items_submitted": committed_items(history, number),
             "pay_seconds": self._relayer.pay_seconds(number),
-            "price_wei": policy.price_wei and str(policy.price_wei),
+            "price_wei": str(policy.price_wei),
             "seconds": self._relayer.commit_end(number) - self._relayer.now,
         }
 

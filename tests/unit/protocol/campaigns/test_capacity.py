@@ -7,6 +7,7 @@ import pytest
 
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -32,9 +33,12 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     rows = np.random.default_rng(1).integers(256, size=(schema.classes, 4), dtype="u1")
     reference = [Item(row.tobytes(), label) for label, row in enumerate(rows)]
     encoder = fit_encoder(schema, Models(), reference, 0)
-    scorer, lot = Scorer.fit(reference, encoder, 0), [Item(item.features[::-1], item.label) for item in reference[:12]]
+    scorer, lot = (
+        Scorer.fit(reference, encoder, Abstention.of(encoder.schema, reference), 0),
+        [Item(item.features[::-1], item.label) for item in reference[:12]],
+    )
     started = time.thread_time()
-    scorer.score(lot, encoder.encode(lot))
+    scorer.score(lot, encoder.encode(lot), is_invited=False)
     needed = time.thread_time() - started
     assert Capacity(schema, 600, 4096, 12).window > 4096 * needed
 

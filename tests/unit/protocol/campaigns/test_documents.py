@@ -19,6 +19,7 @@ from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from tests.support.submissions import prepare
 
 POLICY = CampaignPolicy(
+    price_wei=10**22,
     title="digits",
     item_schema=ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10),
     reference="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",

@@ -18,6 +18,7 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
@@ -54,7 +55,9 @@ def scored() -> list[CampaignScore]:
 
 
 def root_of(scores: list[CampaignScore]) -> str:
-    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+    about = report.ReportHeader(
+        chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21
+    )
     payloads = {i: report.PayloadRef(bytes(32), "cid") for i in range(10)}
     return " ".join(report.build(about, payloads, score)[1].root.hex() for score in scores)
 
@@ -85,7 +88,7 @@ def test_the_order_of_the_reference_changes_nothing() -> None:
 
 
 def test_characters_that_only_newer_python_releases_know_are_inert() -> None:
-    text = encoders.decode_text("Größe \U00011f04\ua7cb".encode())  # letters since Unicode 15 and 16
+    text = decode_text("Größe \U00011f04\ua7cb".encode())  # letters since Unicode 15 and 16
     assert text.startswith("Größe ") and [unicodedata.category(each) for each in text[-2:]] == ["Co", "Co"]
 
 

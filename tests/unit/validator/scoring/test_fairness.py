@@ -1,4 +1,4 @@
-"""People whom the reference lacks are accepted and paid more, while fraud that hides among them is not."""
+"""People whom the reference lacks are accepted, and paid more if invited, while fraud among them is not."""
 
 import csv
 import gzip
@@ -17,10 +17,12 @@ from harness.campaign_trial import Trial, load_models
 from harness.lots import Corpus
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS, ItemSchema
 from hydra_node.protocol.campaigns.reading import read_items
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.campaign.local import LocalCampaign
+from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
@@ -52,9 +54,9 @@ class Tables:
             csv.writer(file).writerows([rows[0].keys(), *(row.values() for row in rows)])
         return path
 
-    def score(self, reference: list[Row], rows: list[Row]) -> Outcome:
+    def score(self, reference: list[Row], rows: list[Row], standing: Standing = Standing.STRANGER) -> Outcome:
         corpus = Corpus.read(self.write(reference))
-        lot = Submission(0, "", tuple(read_items(self.write(rows), corpus.schema)))
+        lot = Submission(0, "", tuple(read_items(self.write(rows), corpus.schema)), standing=standing)
         (entry,) = score_campaign(corpus.items, [lot], corpus.schema, seed=1).submissions
         return Outcome(float(np.mean(entry.accepted)), entry.score / len(rows))
 
@@ -92,10 +94,11 @@ def shuffle_columns(rows: list[Row]) -> list[Row]:
     return [{name: draw.choice(rows)[name] for name in row} for row in rows]
 
 
-def test_an_absent_group_earns_more_unless_its_rows_are_wrong(tables: Tables) -> None:
+def test_an_absent_group_is_paid_unless_its_rows_are_wrong(tables: Tables) -> None:
     reference, absent = patients(400, 1), patients(100, 3, region="south", height=162)
     typical, honest = tables.score(reference, patients(100, 2)), tables.score(reference, absent)
-    assert honest.accepted >= 0.95 and honest.pay >= 1.1 * typical.pay
+    assert honest.accepted >= 0.95 and 0.95 <= honest.pay / typical.pay <= 1.05
+    assert tables.score(reference, absent, Standing.INVITED).pay >= 1.5 * typical.pay
     assert tables.score(reference, mislabel_half(absent)).pay <= 0.25 * typical.pay
     assert tables.score(reference, shuffle_columns(absent)).pay <= 0.25 * typical.pay
     assert tables.score(reference, [row | {"pulse": 9999} for row in absent]).accepted == 0
@@ -173,9 +176,16 @@ def test_minorities_of_a_census_are_paid(tables: Tables, census: list[Row], whit
     others = [row for row in census[:2000] if (row["race"], row["sex"]) != ("White", "Male")]
     reference = majority[:white_men] + others[: 500 - white_men]
     typical = tables.score(reference, majority[500:700])
+    typical_invited = tables.score(reference, majority[500:700], Standing.INVITED)
     for name, is_member in GROUPS.items():
-        outcome = tables.score(reference, list(filter(is_member, census[2000:]))[:100])
-        assert outcome.accepted >= 0.9 and outcome.pay >= least_pay * typical.pay, name
+        group = list(filter(is_member, census[2000:]))[:100]
+        outcome = tables.score(reference, group)
+        assert outcome.accepted >= 0.9 and 0.9 <= outcome.pay / typical.pay <= 1.05, name
+        assert tables.score(reference, group, Standing.INVITED).pay >= least_pay * typical_invited.pay, name
+
+    high_earners = [row for row in census[2000:] if (row["sex"], row["label"]) == ("Female", ">50K")][:100]
+    invited = tables.score(reference, high_earners, Standing.INVITED)
+    assert invited.accepted >= 0.95 and invited.pay >= typical.pay
 
 
 @pytest.mark.slow
@@ -184,6 +194,17 @@ def test_spoiled_rows_of_a_census_earn_little(tables: Tables, census: list[Row])
     honest = tables.score(reference, lot)
     assert tables.score(reference, mislabel_half(lot)).pay <= 0.25 * honest.pay
     assert tables.score(reference, shuffle_columns(lot)).pay == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("size", [12, 24])
+def test_splitting_wrong_rows_among_wallets_costs_more_than_it_earns(
+    tables: Tables, census: list[Row], size: int
+) -> None:
+    spoiled = mislabel_half(census[500 : 500 + 10 * size])
+    random.Random(1).shuffle(spoiled)
+    prices = [size * tables.score(census[:500], spoiled[wallet::10]).pay / ORDINARY for wallet in range(10)]
+    assert np.mean(prices) <= TABLE_FEE_ITEMS
 
 
 @pytest.mark.slow

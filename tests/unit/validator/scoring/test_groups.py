@@ -3,15 +3,18 @@
 import numpy as np
 import pytest
 
+from hydra_node.protocol.campaigns.scores import Standing
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 
-def test_the_thinner_the_class_the_higher_the_pay() -> None:
+def test_the_thinner_the_class_the_higher_the_pay_of_the_invited() -> None:
     campaign = cast(1)
     threes = [item for item in campaign.reference if item.label == 3]
     others = [item for item in campaign.reference if item.label != 3]
-    lot = Submission(0, "", tuple(item for item in campaign.submissions[0].items if item.label == 3))
+    lot = Submission(
+        0, "", tuple(item for item in campaign.submissions[0].items if item.label == 3), standing=Standing.INVITED
+    )
     common, thin, absent = (score_campaign(others + threes[:kept], [lot], SCHEMA, seed=1).score for kept in (99, 5, 0))
     assert 1.1 * common < thin < absent
 

@@ -36,7 +36,13 @@ from tests.support.validator.digits_campaign import SCHEMA, cast
 CAMPAIGN = cast(1)
 GOOD = CAMPAIGN.submissions[0].items[:30]
 POLICY = CampaignPolicy(
-    title="digits", item_schema=SCHEMA, reference="bafy", licences=("CC0-1.0",), consent="I agree.", max_items=500
+    price_wei=10**22,
+    title="digits",
+    item_schema=SCHEMA,
+    reference="bafy",
+    licences=("CC0-1.0",),
+    consent="I agree.",
+    max_items=500,
 )
 
 
@@ -106,7 +112,9 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     entry = Submission(1, "0x" + "11" * 20, found, fault)
     scored = score_campaign(CAMPAIGN.reference, [entry], SCHEMA, seed=1)
     assert (scored.submissions[0].score, scored.submissions[0].fault) == (0, reason)
-    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+    about = report.ReportHeader(
+        chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21
+    )
     assert report.build(about, {1: report.PayloadRef(bytes(32), r"\xff" * 96)}, scored)[1].total == 0
 
 

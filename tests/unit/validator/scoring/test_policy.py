@@ -6,7 +6,7 @@ import pytest
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.scores import InvalidScoresError
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.rule import REASONS
@@ -32,10 +32,14 @@ def test_the_policy_survives_the_store() -> None:
 def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
     tally, entries = Tally(SCHEMA, POLICY.wants, None), []
     for label in (4, 7, 3):
-        verdicts = SubmissionScore(label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[1],), "")
+        verdicts = SubmissionScore(
+            label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[-1],), "", standing=Standing.INVITED
+        )
         entries.append(tally.add(verdicts, [Item(bytes(64), label)] * 21))
     score = CampaignScore(tuple(entries), tally.groups([Item(bytes(64), 7)] * 2))
-    about = report.ReportHeader(chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy")
+    about = report.ReportHeader(
+        chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy", price=10**21
+    )
     document, tree = report.build(about, dict.fromkeys((4, 7, 3), report.PayloadRef(bytes(32), "cid")), score)
     found = report.verify(document, tree.root, tree.total)
     assert [entry.amount for entry in found.submissions] == [1000, 1020, 1500]
@@ -60,5 +64,5 @@ def test_nobody_is_paid_above_the_price() -> None:
     payloads = {entry.submission_id: report.PayloadRef(bytes(32), "cid") for entry in HONEST}
     score = scored()
     document, tree = report.build(about, payloads, score)
-    assert tree.total == sum(10**18 * entry.score // 64 for entry in score.submissions) < 10**21
+    assert tree.total == sum(10**18 * entry.score // 32 for entry in score.submissions) < 10**21
     assert report.verify(document, tree.root, tree.total).price == str(10**18)

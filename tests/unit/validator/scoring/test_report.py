@@ -12,19 +12,19 @@ from hypothesis import strategies as st
 from hydra_node.chain.rewards import NO_ROOT, RewardTree
 from hydra_node.chain.rewards import leaf as hash_leaf
 from hydra_node.ipfs.ipld import dag
-from hydra_node.protocol.campaigns.scores import InvalidScoresError
+from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_validator.rewards import split
 from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 from tests.support.chain.merkle import verify as verify_proof
 
 ALICE, BOB = "0x" + "aA" * 20, "0x" + "bb" * 20
-ABOUT = ReportHeader(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy")
+ABOUT = ReportHeader(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21)
 
 
 def scored(submission_id: int, who: str, *buckets: int) -> SubmissionScore:
     reasons = tuple("" if bucket else "near-duplicate" for bucket in buckets)
-    return SubmissionScore(submission_id, who, buckets, reasons, "")
+    return SubmissionScore(submission_id, who, buckets, reasons, "", standing=Standing.INVITED)
 
 
 SCORE = CampaignScore(
@@ -74,6 +74,8 @@ def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
         (("submissions", 2, "items_root"), bytes(32)),
         (("leaves", 0, "cumulative"), "5"),
         (("leaves", 0, "account"), "nobody"),
+        (("submissions", 0, "standing"), 0),
+        (("submissions", 1, "reasons"), bytes([0, 1])),
         (("total",), "5"),
         (("job",), "9" * 80),
         (("submissions", 0, "id"), "9" * 80),

@@ -30,7 +30,7 @@ from hydra_node.web.gateway import data, relayer, server
 
 SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
 POLICY = CampaignPolicy.from_fields(
-    title="t", item_schema=SCHEMA, reference="", licences=("CC0-1.0",), consent="c", max_items=12
+    title="t", item_schema=SCHEMA, reference="", licences=("CC0-1.0",), consent="c", max_items=12, price_wei=1
 )
 UPLOAD, FULL = f"/data/submissions?campaign=1&licence=CC0-1.0&account=0x{'1' * 40}", bytes(12 * (4 + 24 * 24))
 
