@@ -480,7 +480,7 @@ contract Handler is Coalition {
 
     function _settleBonds(uint256 id) private {
         (uint256 before, uint256 bond) = (balance(WORKER), submissions.terms(id).bond);
-        for (uint256 number = submissions.submissionCount(id); number > 0; --number) {
+        for (uint256 number = submissions.intake(id).submissions; number > 0; --number) {
             submissions.settleBond(id << 32 | number);
             _bonds -= bond;
         }

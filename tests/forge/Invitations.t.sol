@@ -23,7 +23,7 @@ contract InvitationsTest is World {
 
     function test_only_the_sponsor_invites_and_only_while_it_is_open() public {
         fails(SubmissionRegistry.NotSponsor.selector, STRANGER);
-        submissions.invite(id, alone(STRANGER), CAP, false);
+        submissions.invite(id, _only(STRANGER), CAP, false);
         outOfRange();
         _invite(address(0), false);
         _invite(WORKER, false);
@@ -108,7 +108,7 @@ contract InvitationsTest is World {
 
     function test_using_up_the_items_costs_the_reward_even_with_an_invitation() public {
         by(SPONSOR);
-        submissions.invite(id, alone(WORKER), 2000, false);
+        submissions.invite(id, _only(WORKER), 2000, false);
         _commit(WORKER, 1000, WORKER, "");
         require(FUNDS - balance(WORKER) - SUBMISSION_BOND < REWARD / 200);
         _commit(WORKER, 1000, WORKER, "");
@@ -125,7 +125,7 @@ contract InvitationsTest is World {
 
     function _invite(address key, bool isLink) private {
         by(SPONSOR);
-        submissions.invite(id, alone(key), CAP, isLink);
+        submissions.invite(id, _only(key), CAP, isLink);
     }
 
     function _revoke(address key) private {
@@ -136,6 +136,11 @@ contract InvitationsTest is World {
     function _commit(address who, uint32 items, address key, bytes memory redemption) private returns (uint256) {
         by(who);
         return submissions.commit(id, Lot(SALT, items, key, type(uint64).max, redemption), FUNDS);
+    }
+
+    function _only(address key) private pure returns (address[] memory keys) {
+        keys = new address[](1);
+        keys[0] = key;
     }
 
     function _redeem(address who) private view returns (bytes memory) {

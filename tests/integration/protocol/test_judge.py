@@ -115,7 +115,9 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
             ({}, 10**5, "do not fit"),
         ):
             policy = campaign.policy.replace(max_items=max_items, **changes)
-            job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=max_items))
+            job = await campaign.sponsor.open_campaign(
+                policy, OFFER, replace(TERMS, max_items=max_items, max_total_items=min(64 * max_items, 2**20))
+            )
             with pytest.raises(UnsuitableJobError, match=reason):
                 await assess(services, job)
         job = await campaign.sponsor.open_campaign(campaign.policy, OFFER, replace(TERMS, max_items=20))
@@ -229,7 +231,9 @@ async def test_a_juror_scores_a_campaign_whose_terms_it_would_have_declined(worl
     async with validator(world) as services:
         client, campaign = services.watch.client, await open_campaign(world, services.host)
         policy = campaign.policy.replace(max_items=5000)
-        job = await campaign.sponsor.open_campaign(policy, OFFER, replace(TERMS, max_items=5000))
+        job = await campaign.sponsor.open_campaign(
+            policy, OFFER, replace(TERMS, max_items=5000, max_total_items=64 * 5000)
+        )
         with pytest.raises(UnsuitableJobError, match="too short"):
             await assess(services, job)
         form_committee(client, job)

@@ -63,7 +63,7 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
         for name in ("validator-a", "validator-b"):
             await world.validator(name, str(host.address)).wait_for("staked")
         terms = ["--reward", "1000 HYDRA", "--items", 950, "--max-items", 100, "--window", 900, *secrecy]
-        terms += ["--reference", reference, "--want", "Andes: country=Ecuador +100%"]
+        terms += ["--reference", reference, "--want", "Andes: country=Ecuador +100%", "--invite", client.address]
         creating = tasks.create_task(hydra("campaign", "create", *terms, "--wallet", "sponsor", "--yes"))
         await eventually(is_open, "the campaign to open")
         policy = await fetch_policy(client, host, 1)
