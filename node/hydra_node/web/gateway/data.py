@@ -121,7 +121,6 @@ class DataApi:
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
             "min_items": MIN_ITEMS,
             "max_items": _max_items(policy),
-            "reward_wei": str(job.reward),
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
             "items_submitted": committed_items(history, number),
             "pay_seconds": self._relayer.pay_seconds(number),

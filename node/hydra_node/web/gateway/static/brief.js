@@ -37,12 +37,12 @@ export function showBrief(campaign) {
 export function showNews(campaign, currency) {
   const { price_wei: price, items_submitted: submitted, items_wanted: wanted } = campaign;
   showExamples(campaign);
-  const pay = price ? `Up to ${tokens(price, currency)} an item` : `${tokens(campaign.reward_wei, currency)} in all`;
+  const pay = `Up to ${tokens(price, currency)} an item`;
   const times = `. Closes in ${wait(campaign.seconds)}, pays in about ${wait(campaign.pay_seconds)}.`;
   at("offer").replaceChildren(h("strong", { class: "good" }, pay), times);
   showProgress("campaign-progress", submitted, wanted);
   const surplus = submitted >= wanted ? " With more, the pay is shared." : "";
-  showText("campaign-count", wanted ? `The campaign has ${submitted} of ${wanted} items.${surplus}` : "");
+  showText("campaign-count", `The campaign has ${submitted} of ${wanted} items.${surplus}`);
 }
 
 /** Return the groups that the sponsor has named or, without any, the classes of which it has far fewer than of others. */
