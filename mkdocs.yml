@@ -47,6 +47,7 @@ nav:
   - Tutorials:
       - tutorials/quickstart.md
       - tutorials/walkthrough.md
+      - tutorials/fairer-model.md
   - How-to guides:
       - how-to/install.md
       - how-to/windows-and-macos.md
@@ -60,6 +61,7 @@ nav:
       - how-to/python.md
       - how-to/custom-model.md
       - how-to/sponsor-a-job.md
+      - how-to/evaluate.md
       - how-to/review.md
       - how-to/run-a-validator.md
       - how-to/pytorch-loop.md

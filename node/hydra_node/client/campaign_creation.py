@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from datetime import timedelta
 from functools import partial
 
-from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.client import datasets, reference
@@ -47,7 +46,7 @@ MIN_DEFAULT_ITEMS = 100
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
-    invited = list(dict.fromkeys(map(parse_address, _as_tuple(request.invite))))
+    invited = list(dict.fromkeys(map(session.address_of, _as_tuple(request.invite))))
     with datasets.scan(session, names.resolve(session, request.reference), request.columns) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,

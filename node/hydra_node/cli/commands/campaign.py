@@ -61,7 +61,7 @@ def create(
     items: Annotated[
         int | None, typer.Option(min=12, help="Items wanted, which sets their price. Default: as in the reference.")
     ] = None,
-    invite: Annotated[list[str], typer.Option(help="Address of a contributor that you trust. Repeatable.")] = [],
+    invite: Annotated[list[str], typer.Option(help="Address or wallet of a trusted contributor. Repeatable.")] = [],
     invited_only: Annotated[bool, typer.Option("--invited-only", help="Accept no submission from strangers.")] = False,
     sealed: Annotated[bool, typer.Option("--sealed", help="Encrypt submissions for validators and you.")] = False,
     options: CampaignOptions,

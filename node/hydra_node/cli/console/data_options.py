@@ -37,7 +37,7 @@ class ColumnOptions:
     label: Annotated[str, _column("labels")] = ""
     text: Annotated[str, _column("input texts, or A,B for a pair")] = ""
     image: Annotated[str, _column("images or image paths")] = ""
-    split: Annotated[str, typer.Option(help="Split to read, or all. Default: train, if there are splits.")] = ""
+    split: Annotated[str, typer.Option(help="Split to read, or all. Default: train, or test for a test set.")] = ""
     sheet: Annotated[str, typer.Option(help="Sheet of an Excel file. Default: the first with a table.")] = ""
     encoding: Annotated[str, typer.Option(help="Encoding of text files. Default: detected.")] = ""
 

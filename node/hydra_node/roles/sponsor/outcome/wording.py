@@ -4,10 +4,19 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from hydra_node.datasets.exporting import markdown_cell
-from hydra_node.roles.sponsor.outcome.results import MIN_ROWS, Estimate, Metric, Outcome, Slice, SliceKind, Verdict
+from hydra_node.roles.sponsor.outcome.results import (
+    MIN_ROWS,
+    Change,
+    Estimate,
+    Metric,
+    Outcome,
+    Slice,
+    SliceKind,
+    Verdict,
+)
 from hydra_node.system import terminal
 
-_LISTED = {SliceKind.CLASS: 100, SliceKind.GROUP: 100, SliceKind.SUBGROUP: 20}
+_LISTED = {SliceKind.CLASS: 100, SliceKind.GROUP: 100, SliceKind.SUBGROUP: 40}
 _NAMED_CHANGES = 5
 
 
@@ -74,8 +83,10 @@ def _findings(outcome: Outcome) -> list[str]:
         large = [each for each in outcome.slices if each.kind is kind and each.rows >= MIN_ROWS]
         if large:
             lines.append(f"worst {kind}: {large[0].name}: {_with_rows(outcome.metric, large[0])}")
-    if outcome.overall.change:
-        lines.append(f"all rows, compared with job {outcome.baseline}: {_change(outcome.metric, outcome.overall)}")
+    change = outcome.overall.change
+    if change:
+        difference = _difference(outcome.metric, change)
+        lines.append(f"all rows, compared with job {outcome.baseline}: {difference}, {change.verdict}")
         lines += [f"{verdict}: {_changed(outcome, verdict)}" for verdict in (Verdict.BETTER, Verdict.WORSE)]
     return lines
 
@@ -97,12 +108,12 @@ def _cells(outcome: Outcome, section: Section) -> list[list[str]]:
     metric = outcome.metric
     header = [section.kind, "rows", metric, "95% interval"]
     if outcome.baseline:
-        header += [f"job {outcome.baseline}", "change"]
+        header += [f"job {outcome.baseline}", "change", "verdict"]
     table = [header]
     for each in section.slices:
         row = [each.name, f"{each.rows:,}", _number(metric, each.score.value), _interval(metric, each.score)]
         if each.change:
-            row += [_number(metric, each.change.baseline.value), _change(metric, each)]
+            row += [_number(metric, each.change.baseline.value), _difference(metric, each.change), each.change.verdict]
         table.append(row)
     if section.omitted:
         table.append([f"and {section.omitted:,} more (see --json)", *[""] * (len(header) - 1)])
@@ -128,8 +139,5 @@ def _with_rows(metric: Metric, part: Slice) -> str:
     return f"{_number(metric, part.score.value)} ({_interval(metric, part.score)}) on {part.rows:,} rows"
 
 
-def _change(metric: Metric, part: Slice) -> str:
-    assert part.change is not None
-    difference = part.change.difference
-    amount = f"{100 * difference:+.1f} points" if metric is Metric.ACCURACY else f"{difference:+.3g}"
-    return f"{amount}, {part.change.verdict}"
+def _difference(metric: Metric, change: Change) -> str:
+    return f"{100 * change.difference:+.1f} points" if metric is Metric.ACCURACY else f"{change.difference:+.3g}"

@@ -4,8 +4,9 @@ import { h, nothing, panel, tile } from "./dom.js";
 import { count, short } from "./format.js";
 
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
-const ARROWS = { better: "▲", worse: "▼" };
-const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1 };
+/** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
+const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven" };
+const MAX_LEVEL_HEADINGS = 3; // more classes get upright headings, which keep the columns narrow
 const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
 
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
@@ -37,7 +38,7 @@ function legend({ baseline }) {
 function tiles({ metric, overall, worst, baseline, verdicts }) {
   const scored = (name, { score, rows }) =>
     tile(name, figure(metric, score.value), `${interval(metric, score)}, on ${count(rows)} rows`);
-  const changes = `${count(verdicts.better ?? 0)} classes and groups better, ${count(verdicts.worse ?? 0)} worse`;
+  const changes = `classes and groups: ${count(verdicts.better ?? 0)} better, ${count(verdicts.worse ?? 0)} worse`;
   return [
     scored(`Test ${metric}`, overall),
     worst && scored(["Worst: ", h("bdi", {}, worst.name)], worst),
@@ -48,8 +49,8 @@ function tiles({ metric, overall, worst, baseline, verdicts }) {
 function change(metric, { difference, verdict }) {
   const size = metric === "accuracy" ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
   const sign = difference < 0 ? "−" : "+";
-  const judged = h("small", {}, ARROWS[verdict], " ", verdict);
-  return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size} `, judged);
+  const judged = h("small", {}, verdict);
+  return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size}, `, judged);
 }
 
 function slices(results) {
@@ -81,7 +82,7 @@ function sliceRow({ metric, baseline, worst, min_rows: minRows }, slice, axisEnd
     "tr",
     {},
     h("th", { scope: "row" }, h("bdi", {}, slice.name), tags),
-    h("td", { class: "rows" }, count(slice.rows)),
+    h("td", { class: "rows", "data-unit": slice.rows === 1 ? " row" : " rows" }, count(slice.rows)),
     h("td", { class: "score" }, figure(metric, slice.score.value)),
     h("td", { class: "interval" }, h("div", {}, bar(slice, axisEnd), h("span", {}, interval(metric, slice.score)))),
     slice.change && [
@@ -113,7 +114,7 @@ function confusion({ classes, counts }) {
   const rows = counts.map((row, actual) => {
     const total = row.reduce((sum, each) => sum + each, 0);
     const cells = row.map((rows, predicted) => {
-      const cell = h("td", { class: actual === predicted ? "right" : "wrong" }, count(rows));
+      const cell = h("td", { class: actual === predicted ? "right" : "wrong" }, rows ? count(rows) : "·");
       cell.style.setProperty("--shade", `${MAX_SHADE_PERCENT * Math.sqrt(rows / Math.max(1, total))}%`);
       return cell;
     });
@@ -131,7 +132,7 @@ function confusion({ classes, counts }) {
     {},
     h("h3", {}, "Confusion matrix"),
     nothing("Each row is a true class, and each column a prediction."),
-    h("div", { class: "confusion", tabindex: 0 }, matrix),
+    h("div", { class: "confusion", "data-upright": classes.length > MAX_LEVEL_HEADINGS, tabindex: 0 }, matrix),
   );
 }
 

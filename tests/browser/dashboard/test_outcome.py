@@ -1,0 +1,65 @@
+"""The results by group stay readable with many classes, hostile names and a narrow screen."""
+
+import contextlib
+from collections.abc import Iterator
+from unittest.mock import MagicMock
+
+import numpy as np
+import pytest
+from playwright.sync_api import Page, expect, sync_playwright
+
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.outcome import groups, statistics
+from hydra_node.roles.sponsor.outcome.results import Metric, Outcome
+from hydra_node.web.dashboard.outcome import describe
+from hydra_node.web.dashboard.server import Dashboard
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, accessibility_issues, require_browser
+
+pytestmark = pytest.mark.slow
+
+RENDER = """async (page) => {
+  const { outcome } = await import("/static/outcome.js");
+  document.getElementById("job-outcome").replaceChildren(outcome(page));
+}"""
+
+
+@pytest.fixture(scope="module")
+def page() -> Iterator[Page]:
+    chromium = require_browser()
+    watcher = MagicMock(**{"poll.side_effect": HydraError("no chain")})
+    server = Dashboard(watcher, MagicMock(), MagicMock(), MagicMock(), "secret").running("127.0.0.1", 0)
+    with contextlib.closing(Background()) as background, background.entered(server) as port, sync_playwright() as tools:
+        page = tools.chromium.launch(executable_path=chromium, args=FLAGS).new_page()
+        page.goto(f"http://127.0.0.1:{port}/login?secret=secret#job/3")
+        page.evaluate(AXE.read_text(encoding="utf-8"))
+        yield page
+
+
+def outcome_of(metric: Metric) -> Outcome:
+    names = [TITLE, "W" * 90, *(f"topic {number}" for number in range(8))]
+    actual = [*np.repeat(names, 20).tolist(), "rare"]
+    predicted = [names[1]] * 15 + actual[15:]
+    parts = groups.divide(range(len(actual)), groups.by_name("label", actual), [])
+    scores = np.equal(actual, predicted).astype(float)
+    overall, *slices = statistics.summarize(metric, parts, scores, np.roll(scores, 40))
+    found = {"slices": slices, "worst": slices[0], "confusion": statistics.confusion(actual, predicted)}
+    return Outcome(job=3, baseline=1, test=TITLE, metric=metric, overall=overall, want=slices[0].name, **found)
+
+
+@pytest.mark.parametrize(
+    ("metric", "scheme", "cells"),
+    [
+        (Metric.ACCURACY, "light", ["20", "25.0%", "11.2% to 46.9%", "100.0%", "worse"]),
+        (Metric.ERROR, "dark", ["20", "0.25", "0.0421 to 0.458", "1", "better"]),
+    ],
+)
+def test_the_worst_class_and_its_mistakes_are_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:
+    page.emulate_media(color_scheme=scheme)
+    page.evaluate(RENDER, {"number": 3, "outcome": describe(outcome_of(metric))})
+    expect(page.locator(".slices tr", has_text=f"{TITLE} worst").locator("td")).to_contain_text(cells)
+    expect(page.locator(".confusion tr", has_text=TITLE).last.locator(".wrong").first).to_have_text("15")
+    expect(page.locator("#job-outcome img")).to_have_count(0)
+    for width in (360, 820, 1200):
+        page.set_viewport_size({"width": width, "height": 800})
+        page.screenshot(path=SCREENSHOTS / f"outcome-{width}-{scheme}.png", full_page=True)
+        assert accessibility_issues(page) == []
