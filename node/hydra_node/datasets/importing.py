@@ -118,13 +118,16 @@ def create(
         ipfs: The node that stores the dataset.
         source: A path, the CID of a file, directory or dataset, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
         options: Overrides for what is otherwise inferred.
-        license_name: License of the data.
+        license_name: License of the data. With "none", a copy of a dataset keeps its license.
         report: Receives progress and a description of what was read or left out.
         like: The columns to read, if the rows will join other data. Default: inferred.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
+    original = dataset_cid(source)
+    if original and license_name == "none":
+        license_name = sharded.open_dataset(ipfs, original).license_name
     with scan(ipfs, source, options, report, publishes=True) as table:
         columns = table.columns_like(like) if like else table.infer_columns(keep_unused=options.keep_unused)
         extra = [name for name in table.profiles if name not in columns]

@@ -17,9 +17,9 @@ from tests.support.browser import AXE, FLAGS, SCREENSHOTS, TITLE, Background, ac
 
 pytestmark = pytest.mark.slow
 
-RENDER = """async (page) => {
+RENDER = """async (results) => {
   const { outcome } = await import("/static/outcome.js");
-  document.getElementById("job-outcome").replaceChildren(outcome(page));
+  document.getElementById("job-outcome").replaceChildren(outcome(results));
 }"""
 
 
@@ -55,7 +55,7 @@ def outcome_of(metric: Metric) -> Outcome:
 )
 def test_the_worst_class_and_its_mistakes_are_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:
     page.emulate_media(color_scheme=scheme)
-    page.evaluate(RENDER, {"number": 3, "outcome": describe(outcome_of(metric))})
+    page.evaluate(RENDER, describe(outcome_of(metric)))
     expect(page.locator(".slices tr", has_text=f"{TITLE} worst").locator("td")).to_contain_text(cells)
     expect(page.locator(".confusion tr", has_text=TITLE).last.locator(".wrong").first).to_have_text("15")
     expect(page.locator("#job-outcome img")).to_have_count(0)

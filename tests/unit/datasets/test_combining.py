@@ -12,7 +12,7 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from tests.support.ipfs.datasets import Memory, entry_of
+from tests.support.ipfs.datasets import Memory, entry_of, picture, write_files
 
 
 @pytest.fixture
@@ -88,9 +88,28 @@ def test_sources_that_do_not_fit_are_named(ipfs):
         combined(ipfs, first, "second.csv", drop=("color",))
 
 
-def test_a_campaign_is_read_again_with_its_own_label(ipfs):
-    with importing.scan(ipfs, campaign_of(ipfs, "first.csv", label="pet"), ReadOptions(), print) as table:
-        assert ItemSchema.from_dict(infer_schema(table)).class_names == ("cat", "dog")
+@pytest.mark.parametrize(
+    ("source", "options"),
+    [
+        ("first.csv", {"label": "pet"}),
+        ("first.csv", {"label": "pet", "text": "color"}),
+        ("first.csv", {"prompt": "color", "completion": "pet"}),
+        ("digits.npz", {"scale": 16}),
+        ("photos", {}),
+    ],
+)
+def test_a_campaign_read_again_keeps_its_rows_roles_and_license(ipfs, tmp_path, source, options):
+    np.savez("digits.npz", X=np.arange(8, dtype="u1").reshape(2, 2, 2), y=[0, 1])
+    write_files(tmp_path, {f"photos/{color}/1.png": picture(color) for color in ("red", "blue")})
+    campaign = campaign_of(ipfs, source, **options)
+    copy = sharded.open_dataset(
+        ipfs, importing.create(ipfs, campaign, ReadOptions(), license_name="none", report=print)
+    )
+    original = combined(ipfs, campaign)
+    np.testing.assert_equal(list(copy), list(original))
+    for new, old in zip(copy.columns, original.columns, strict=True):
+        assert (new.kind, new.role, new.names, new.scale) == (old.kind, old.role, old.names, pytest.approx(old.scale))
+    assert copy.license_name == "MIT"
 
 
 def test_personal_data_in_a_further_file_is_stopped_or_left_out(ipfs):

@@ -64,7 +64,7 @@ def check(
     overlap = rows.count_in(training)
     path = Path(holdout.source).resolve()
     is_inside = path.exists() and any(path.is_relative_to(Path(each).expanduser().resolve()) for each in sources)
-    if is_inside and overlap == len(rows.places):  # a folder's test split is inside it too, but is not trained on
+    if is_inside and overlap > len(rows.places) / 2:  # a folder's test split is inside it too, but is not trained on
         raise InvalidOptionError(
             f"the test set {holdout.source} is part of the training data, which becomes public",
             remedy="move it out of --data",

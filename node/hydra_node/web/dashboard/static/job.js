@@ -29,7 +29,7 @@ export function job(page) {
   document.title = `${title} · Hydra`;
   part("summary", page, () => summary(page));
   if (page.kind === "training") {
-    part("outcome", [page.model, page.outcome], () => page.model && outcome(page));
+    part("outcome", page.outcome, () => page.outcome && outcome(page.outcome));
     part("curves", page.curves, () => curves(page));
     part("shares", [page.timeline, page.segments], () => shares(page));
     part("model", [page.model, page.export], () => page.model && model(page));
@@ -96,6 +96,7 @@ function model({ number, model: cid, export: status }) {
     facts(
       ["certified parameters", h("code", {}, cid)],
       ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)],
+      ["to test it", h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`)],
     ),
     measured.length > 0 && table("Measured metrics", columns, measured),
     status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),

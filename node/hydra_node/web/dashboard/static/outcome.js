@@ -14,12 +14,8 @@ const figure = (metric, value) => (metric === "accuracy" ? `${points(value)}%` :
 const interval = (metric, { low, high }) =>
   low === null ? "no interval" : `${figure(metric, low)} to ${figure(metric, high)}`;
 
-/** Create the section of a finished job's page. */
-export function outcome({ number, outcome: results }) {
-  if (!results) {
-    const command = h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`);
-    return panel("Results by group", nothing(["To see whom this model serves worst, run ", command]));
-  }
+/** Create the section of an evaluated job's page. */
+export function outcome(results) {
   return panel(
     "Results by group",
     nothing(["Measured on this machine, on ", h("bdi", {}, results.test), ". ", legend(results)]),
@@ -49,8 +45,8 @@ function tiles({ metric, overall, worst, baseline, verdicts }) {
 function change(metric, { difference, verdict }) {
   const size = metric === "accuracy" ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
   const sign = difference < 0 ? "−" : "+";
-  const judged = h("small", {}, verdict);
-  return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size}, `, judged);
+  const judged = h("small", {}, `(${verdict})`);
+  return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size} `, judged);
 }
 
 function slices(results) {
