@@ -84,4 +84,4 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
     assert exported >= 8 and (group["submitted"], group["accepted"]) == (10, exported)
     assert f"| Andes (country=Ecuador) +100% | 0 | 10 | {exported} |" in (out / "README.md").read_text()
     buckets = scores.submissions[0].buckets
-    assert outcome.amount_wei == HYDRA * (sum(buckets[:90]) + 2 * sum(buckets[90:])) // 64
+    assert outcome.amount_wei == HYDRA * (sum(buckets[:90]) + 2 * sum(buckets[90:])) // 32  # an ordinary score

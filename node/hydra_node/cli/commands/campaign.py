@@ -179,12 +179,12 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
     wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
     fields = {"number": number} | wanted | fields
     output.details("campaign", fields, client.session.reader.currency)
-    if status.policy:
-        show_coverage(output, status.coverage)
     if status.invitations:
         columns = ("key", "contributor", "used_items", "max_items", "paid_first")
         rows = [[getattr(each, name) for name in columns] for each in status.invitations]
         output.table("invitations", columns, rows, "")
+    if status.policy:
+        show_coverage(output, status.coverage)
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:

@@ -66,7 +66,7 @@ CLOSING_SECONDS = 30
 """Time before the end of a commit window from which a commitment might be mined too late."""
 MAX_CAMPAIGNS = 20
 MAX_LABELS = 1000
-FEE_DIVISOR = 4
+FEE_DIVISOR = 3
 """Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
 CONCURRENCY = 32
 COMMIT_GAS = 400_000

@@ -158,7 +158,7 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
 
 
 async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it(scene: Scene) -> None:
-    """The fees are highest for the fewest items wanted, in the least room and in the smallest lots."""
+    """The fees are highest for the fewest items wanted, in the least room. The lots have the advised size."""
     wanted = MIN_DEFAULT_ITEMS
     fee = FEE_ITEMS * (OFFER.reward - OFFER.validator_fee) // wanted
     terms = replace(TERMS, bond=2 * HYDRA, max_total_items=LEAST_ROOM * wanted, stranger_fee=fee)
@@ -174,8 +174,8 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
 
     async with Relayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
         await scene.opened(relayer)
-        for number in range(1, 10):
-            await asyncio.to_thread(submit, number, 12)
+        for number in range(1, 6):
+            await asyncio.to_thread(submit, number, 20)
         await scene.reach(relayer, "committed")
         with pytest.raises(RelayRefusedError, match="no more fees"):
-            await asyncio.to_thread(submit, 10, 40)
+            await asyncio.to_thread(submit, 6, 60)
