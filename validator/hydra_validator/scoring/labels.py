@@ -127,8 +127,8 @@ class LabelChecker:
 
         # Chance excuses a few flags in every submission. If a cheat kept that excuse after it was caught, it would
         # collect it once for each of its wallets. A population that merely differs still agrees with itself.
-        is_caught = (verdicts == LabelVerdict.REJECTED).mean() > _CAUGHT
-        is_distrusted = bool(is_caught and not is_invited and is_self_supported.mean() < _CONSISTENT)
+        is_caught = (verdicts == LabelVerdict.REJECTED).sum() > max(_CAUGHT * judged.sum(), _CAUGHT * len(rows) / 2, 1)
+        is_distrusted = bool(is_caught and is_self_supported.mean() < _CONSISTENT)
         if is_distrusted:
             verdicts[judged & (together.rank > 0)] = LabelVerdict.REJECTED
         return verdicts, is_distrusted

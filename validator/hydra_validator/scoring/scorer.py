@@ -33,6 +33,7 @@ from hydra_validator.scoring.thin_labels import find_indistinct
 Reasons = NDArray[np.object_]
 Signal = Callable[[Rows, Rows], Mask]
 """Maps the reference and the items of one submission to those that it rejects."""
+_UNRELIABLE = 1 / 6  # the share of wrong labels beyond which those that cannot be checked are not believed
 _SAMPLE = 1024  # reference items that a `Signal` sees
 
 
@@ -74,6 +75,7 @@ class Scorer:
             numbers = reference.appearance.shape[1]
             topic = Topic.fit(reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None)
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
+        covered_classes = encoder.schema.classes - len(abstention.thin_classes)
         return cls(
             seed=seed,
             abstention=abstention,
@@ -84,7 +86,7 @@ class Scorer:
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
             signals=_signals(encoder, unreadable),
-            labels=LabelChecker.fit(reference) if len(np.unique(reference.labels)) > 1 else None,
+            labels=LabelChecker.fit(reference) if covered_classes > 1 else None,
             need=Need.fit(reference, encoder.schema.classes),
         )
 
@@ -151,8 +153,12 @@ class Scorer:
         verdicts, is_distrusted = np.full(len(rows), LabelVerdict.PLAUSIBLE), False
         if self.labels and not rows.thin.all():
             verdicts, is_distrusted = self.labels.judge(rows, is_invited=is_invited)
-        if rows.thin.any() and not is_invited:
-            verdicts[find_indistinct(self.sample, rows, is_distrusted=is_distrusted)] = LabelVerdict.REJECTED
+        if rows.thin.any() and (is_distrusted or not is_invited):
+            indistinct = find_indistinct(self.sample, rows, is_distrusted=is_distrusted)
+            verdicts[indistinct] = LabelVerdict.REJECTED
+            # Nothing speaks against the label of the only covered class. Keeping it would tilt the data further.
+            if self.labels is None and indistinct.mean() > _UNRELIABLE:
+                verdicts[:] = LabelVerdict.REJECTED
         return verdicts
 
     def _has_known_topic(self, rows: Rows, unreadable: Mask, *, is_invited: bool) -> Mask:

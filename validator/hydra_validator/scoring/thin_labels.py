@@ -2,7 +2,8 @@
 
 Whatever the class is like, it is unlike the other classes. So the items that a submission gives its label must differ,
 as a group, from those with any other label. That exposes common items under a thin label, and thin labels that were
-drawn at random. It does not expose two thin labels that were swapped throughout, nor a different topic.
+drawn at random. If thin labels were swapped throughout, the reference's few examples are the ones that do not fit.
+Nothing here exposes a different topic.
 """
 
 import math
@@ -13,8 +14,9 @@ from hydra_validator.scoring.evidence import percentile, select_junk
 from hydra_validator.scoring.rows import Features, Mask, Rows, Values
 
 _AT_ONCE = 256  # items of a submission that vouch for each other
-_LEAST_MEMBERS = 3
+_LEAST_MEMBERS, _LEAST_PEERS = 3, 8
 _TYPICAL_PERCENTILE = 80
+_LEAST_EXAMPLES, _MISPLACED = 5, 0.75  # how many examples show a swap, if more than this share of them is misplaced
 _HONEST_RATE, _JUNK_RATE = 0.5, 0.85  # the first is for classes that overlap; distinct ones have far fewer flags
 
 
@@ -40,22 +42,32 @@ def _likeness_to_rival(reference: Rows, rows: Rows) -> Values:
 
     It is NaN where the label is not thin, or where a class has too few members to tell.
     """
-    likeness = np.full(len(rows), np.nan)
+    likeness = np.full(len(rows) + len(reference), np.nan)
     labels = np.concatenate([rows.labels, reference.labels])
     classes = np.flatnonzero(np.bincount(labels) >= _LEAST_MEMBERS)
-    judged = np.flatnonzero(rows.thin & np.isin(rows.labels, classes))
-    if len(classes) < 2 or not len(judged):
-        return likeness
+    is_thin = np.concatenate([rows.thin, reference.thin])
+    is_judged = is_thin & np.isin(labels, classes) & np.isin(labels, rows.labels)
+    if len(classes) < 2:
+        return likeness[: len(rows)]
 
     is_member = labels[:, None] == classes
     to_center = _to_centers(np.concatenate([rows.features, reference.features]), is_member)
-    for place in judged:
-        own = is_member[place].argmax()
-        rival = np.where(is_member[place], np.inf, to_center[place]).argmin()
+    rivals = np.where(is_member, np.inf, to_center).argmin(axis=1)
+    for place in np.flatnonzero(is_judged):
+        own, rival = is_member[place].argmax(), rivals[place]
         # If the item really belongs to the rival, it leans toward its label no more than the rival's members do.
         lean = to_center[:, rival] - to_center[:, own]
-        likeness[place] = percentile(lean[is_member[:, rival]], _TYPICAL_PERCENTILE) - lean[place]
-    return likeness
+        # The submission's own are the better measure: they share its conditions, and its mistakes.
+        peers = np.flatnonzero(is_member[: len(rows), rival])
+        usual = lean[peers] if len(peers) >= _LEAST_PEERS else lean[is_member[:, rival]]
+        likeness[place] = percentile(usual, _TYPICAL_PERCENTILE) - lean[place]
+
+    # An example may resemble the rest of the reference, whose camera or dialect it shares. That shows no swap.
+    is_misplaced = (likeness > 0) & np.isin(classes[rivals], rows.labels[rows.thin])
+    examples = len(rows) + np.flatnonzero(is_judged[len(rows) :])
+    if len(examples) >= _LEAST_EXAMPLES and is_misplaced[examples].mean() > _MISPLACED:
+        likeness[is_judged] = np.inf
+    return likeness[: len(rows)]
 
 
 def _to_centers(features: Features, is_member: Mask) -> Values:

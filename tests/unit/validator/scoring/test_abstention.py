@@ -60,6 +60,11 @@ def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
     assert all(prices(cheat) <= 0.05 for cheat in cheats)
 
 
+def test_three_examples_expose_swapped_labels() -> None:
+    (swapped,) = score([replace(item, label=5 + (item.label + 1) % 5) for item in THIN[:60]])
+    assert swapped.score == 0
+
+
 def test_the_invited_may_contradict_the_reference_but_not_send_copies_or_noise() -> None:
     renamed = [replace(item, label=2) for item in COMMON if item.label == 1]
     careless = [item for item in COMMON if item.label != 1]
