@@ -26,6 +26,7 @@ _PRIOR_TEXTS = 30
 _GAINS = [0, 2]  # the places in a texture of what the language model and the pairs of words find
 _OTHER_REPLIES = 4
 _LEVELS = 5
+_OTHER_PAIRS = 0.2  # the further share of conflicting rows in a thin class, which may be defined by unusual pairs
 _MAX_PIXELS = 256
 _RIDGE = 0.003  # of the mean variance of a pixel
 _OTHER_SHAPES = 3  # how much farther away the images of a thin class may be
@@ -119,7 +120,8 @@ def shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
     conflict, junk = _conflict(known, given), _conflict(known, _shuffle(given))
     # A population with other proportions conflicts somewhat, but much more once its own columns are shuffled.
     limit = max(percentile(usual, 98), percentile(junk, 40))
-    return select_junk(conflict, conflict > limit, rate(usual > limit), rate(junk > limit))
+    honest_rate = rate(usual > limit) + _OTHER_PAIRS * rows.thin
+    return select_junk(conflict, conflict > limit, honest_rate, rate(junk > limit))
 
 
 def _levels(table: Values, scale: Values, categories: int) -> Integers:

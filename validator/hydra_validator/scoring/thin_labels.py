@@ -1,23 +1,39 @@
 """What can still be said about the labels of a class that the reference hardly knows?
 
-Whatever the class is like, it is unlike the other classes. So the items that a submission gives its label must differ,
-as a group, from those with any other label. That exposes common items under a thin label, and thin labels that were
-drawn at random. If thin labels were swapped throughout, the reference's few examples are the ones that do not fit.
-Nothing here exposes a different topic.
+Whatever the class is like, it is unlike the other classes. So the items with its label must lean toward their own mean
+more than other items do. An item's *rank* is the share of those others that lean less. Labels that say nothing have a
+mean rank of one half (Mann and Whitney 1947), whereas even overlapping classes reach about three quarters.
+
+That separates submissions, not items. It exposes common items under a thin label, and thin labels that were drawn at
+random or swapped throughout. It does not expose a few wrong labels among right ones, nor a different topic.
 """
 
 import math
+from typing import NamedTuple
 
 import numpy as np
 
-from hydra_validator.scoring.evidence import percentile, select_junk
+from hydra_validator.scoring.linalg import sum_rows
 from hydra_validator.scoring.rows import Features, Mask, Rows, Values
 
 _AT_ONCE = 256  # items of a submission that vouch for each other
-_LEAST_MEMBERS, _LEAST_PEERS = 3, 8
-_TYPICAL_PERCENTILE = 80
-_LEAST_EXAMPLES, _MISPLACED = 5, 0.75  # how many examples show a swap, if more than this share of them is misplaced
-_HONEST_RATE, _JUNK_RATE = 0.5, 0.85  # the first is for classes that overlap; distinct ones have far fewer flags
+_LEAST_MEMBERS, _LEAST_OTHERS, _LEAST_EXAMPLES = 3, 14, 6
+_INFORMATIVE, _CHANCE = 0.68, 0.4  # a mean rank, and how far below it chance may put a single item
+_DISTINCT = 0.85  # a rank
+
+
+class _Ranks(NamedTuple):
+    """Ranks of the items with a thin label. They are NaN for other items, and where there is too little to compare.
+
+    Attributes:
+        in_reference: Of the submitted items (n,), among the reference's items of covered classes.
+        in_submission: Of the submitted items (n,), among those that the submission labels otherwise.
+        of_examples: Of the reference's items (m,), among the same.
+    """
+
+    in_reference: Values
+    in_submission: Values
+    of_examples: Values
 
 
 def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask:
@@ -26,48 +42,56 @@ def find_indistinct(reference: Rows, rows: Rows, *, is_distrusted: bool) -> Mask
     Args:
         reference: A sample of the reference.
         rows: At least one item, in random order.
-        is_distrusted: Whether the submission has other wrong labels. Then a single flag rejects an item.
+        is_distrusted: Whether the submission has other wrong labels. Then each item must stand out by itself.
     """
-    parts = np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE))
-    likeness = np.concatenate([_likeness_to_rival(reference, rows.take(part)) for part in parts])
-    measured = ~np.isnan(likeness)
-    flagged = likeness[measured] > 0
     rejected = np.zeros(len(rows), np.bool_)
-    rejected[measured] = select_junk(likeness[measured], flagged, _HONEST_RATE, _JUNK_RATE) | (flagged & is_distrusted)
+    for part in np.array_split(np.arange(len(rows)), math.ceil(len(rows) / _AT_ONCE)):
+        ranks = _rank(reference, rows.take(part))
+        if is_distrusted:
+            rejected[part] = (ranks.in_reference < _DISTINCT) | (ranks.in_submission < _DISTINCT)
+        elif _say_nothing(ranks.in_reference) or _say_nothing(ranks.in_submission) or _are_swapped(ranks):
+            rejected[part] = rows.thin[part]
     return rejected
 
 
-def _likeness_to_rival(reference: Rows, rows: Rows) -> Values:
-    """Return by how much (n,) each item is more like its nearest other class than that class's own outliers are.
+def _say_nothing(ranks: Values) -> bool:
+    known = ranks[~np.isnan(ranks)]
+    return math.fsum(known) < _INFORMATIVE * len(known) - _CHANCE * math.sqrt(len(known))
 
-    It is NaN where the label is not thin, or where a class has too few members to tell.
-    """
-    likeness = np.full(len(rows) + len(reference), np.nan)
+
+def _are_swapped(ranks: _Ranks) -> bool:
+    """Return whether the submission's classes are distinct, and yet the reference's examples do not fall into them."""
+    submitted = ranks.in_submission[~np.isnan(ranks.in_submission)]
+    are_distinct = math.fsum(submitted) > _DISTINCT * len(submitted)
+    has_examples = np.count_nonzero(~np.isnan(ranks.of_examples)) >= _LEAST_EXAMPLES
+    return bool(are_distinct and has_examples and _say_nothing(ranks.of_examples))
+
+
+def _rank(reference: Rows, rows: Rows) -> _Ranks:
     labels = np.concatenate([rows.labels, reference.labels])
+    is_submitted = np.arange(len(labels)) < len(rows)
+    is_covered = ~is_submitted & ~np.concatenate([rows.thin, reference.thin])
     classes = np.flatnonzero(np.bincount(labels) >= _LEAST_MEMBERS)
-    is_thin = np.concatenate([rows.thin, reference.thin])
-    is_judged = is_thin & np.isin(labels, classes) & np.isin(labels, rows.labels)
-    if len(classes) < 2:
-        return likeness[: len(rows)]
+    to_center = _to_centers(np.concatenate([rows.features, reference.features]), labels[:, None] == classes)
+    to_covered = to_center[:, np.isin(classes, labels[is_covered])].min(axis=1, initial=np.inf)
+    given = np.isin(classes, rows.labels)
+    to_given = sum_rows(to_center[:, given]) / max(1, given.sum())
 
-    is_member = labels[:, None] == classes
-    to_center = _to_centers(np.concatenate([rows.features, reference.features]), is_member)
-    rivals = np.where(is_member, np.inf, to_center).argmin(axis=1)
-    for place in np.flatnonzero(is_judged):
-        own, rival = is_member[place].argmax(), rivals[place]
-        # If the item really belongs to the rival, it leans toward its label no more than the rival's members do.
-        lean = to_center[:, rival] - to_center[:, own]
-        # The submission's own are the better measure: they share its conditions, and its mistakes.
-        peers = np.flatnonzero(is_member[: len(rows), rival])
-        usual = lean[peers] if len(peers) >= _LEAST_PEERS else lean[is_member[:, rival]]
-        likeness[place] = percentile(usual, _TYPICAL_PERCENTILE) - lean[place]
+    in_reference, in_submission = np.full((2, len(labels)), np.nan)
+    for column in np.flatnonzero(np.isin(classes, rows.labels[rows.thin])):
+        members, to_own = labels == classes[column], to_center[:, column]
+        if np.isfinite(to_covered).all():
+            in_reference[members] = _share_below(to_covered - to_own, members, is_covered)
+        if given.sum() > 1:
+            in_submission[members] = _share_below(to_given - to_own, members, is_submitted & ~members)
+    return _Ranks(in_reference[is_submitted], in_submission[is_submitted], in_submission[~is_submitted])
 
-    # An example may resemble the rest of the reference, whose camera or dialect it shares. That shows no swap.
-    is_misplaced = (likeness > 0) & np.isin(classes[rivals], rows.labels[rows.thin])
-    examples = len(rows) + np.flatnonzero(is_judged[len(rows) :])
-    if len(examples) >= _LEAST_EXAMPLES and is_misplaced[examples].mean() > _MISPLACED:
-        likeness[is_judged] = np.inf
-    return likeness[: len(rows)]
+
+def _share_below(lean: Values, members: Mask, others: Mask) -> Values:
+    """Return for each member the share of the others that lean less."""
+    if others.sum() < _LEAST_OTHERS:
+        return np.full(members.sum(), np.nan)
+    return np.asarray(np.searchsorted(np.sort(lean[others]), lean[members]) / others.sum())
 
 
 def _to_centers(features: Features, is_member: Mask) -> Values:

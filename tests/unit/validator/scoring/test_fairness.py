@@ -189,6 +189,17 @@ def test_minorities_of_a_census_are_paid(tables: Tables, census: list[Row], whit
 
 
 @pytest.mark.slow
+def test_thin_classes_that_overlap_with_others_are_paid(tables: Tables, census: list[Row]) -> None:
+    """Lodgers, single parents and distant relatives are hard to tell apart from their other cells."""
+    for row in census:
+        row["income"], row["label"] = row["label"], row.pop("relationship")
+    thin = [[row for row in census if row["label"] == name] for name in ("Other-relative", "Unmarried")]
+    common = [row for row in census[:600] if row["label"] not in ("Other-relative", "Unmarried")]
+    for lot in (thin[0][3:63], thin[0][3:53] + thin[1][3:53]):
+        assert tables.score(common + thin[0][:3] + thin[1][:3], lot).pay >= 0.9 * ORDINARY
+
+
+@pytest.mark.slow
 def test_spoiled_rows_of_a_census_earn_little(tables: Tables, census: list[Row]) -> None:
     reference, lot = census[:500], census[500:700]
     honest = tables.score(reference, lot)
