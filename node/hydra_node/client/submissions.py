@@ -199,7 +199,7 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
     )
     invitation = admission.invitation
     if invitation:
-        yield f"you are invited for {invitation.room:,} more items, so your bonuses count"
+        yield f"you are invited for {invitation.room:,} more items, so your bonuses count while the reward lasts"
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
     if admission.promised_items and not (invitation and invitation.paid_first):

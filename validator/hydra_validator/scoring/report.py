@@ -75,7 +75,7 @@ class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def claim(self) -> Claim:
-        return Claim(self.standing, self.score, sum(self.buckets[place] for place in self.unchecked))
+        return Claim.of(self.standing, self.buckets, self.extra, self.unchecked)
 
 
 class _Leaf(Document, frozen=True, kw_only=True):

@@ -79,7 +79,7 @@ class SubmissionScore:
     @property
     def claim(self) -> Claim:
         """What decides the submission's pay."""
-        return Claim(self.standing, self.score, sum(self.buckets[place] for place in self.unchecked))
+        return Claim.of(self.standing, self.buckets, self.extra, self.unchecked)
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ def invite(
     receipt = client.submissions.invite(campaign, keys, max_items, is_link)
     made = [invitation_of(event) for event in receipt.events if isinstance(event, Invited)]
     if not all(each.paid_first for each in made):
-        text = "a stranger has already committed, so those whom you invite now earn bonuses but are not paid first"
+        text = "a stranger has already committed, so new invitations are not paid first, and their bonuses last"
         report(Notice(text, Topic.INVITED_LATE, job=campaign))
     return made
 

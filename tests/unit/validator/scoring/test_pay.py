@@ -36,3 +36,10 @@ def test_nobody_exceeds_its_price_or_takes_from_the_invited(budget: int, price: 
     assert all(0 <= amount <= price * each.score // ORDINARY for each, amount in paid)
     invited = [each for each in claims if each.standing is Standing.INVITED]
     assert [amount for each, amount in paid if each in invited] == divide(budget, price, invited)
+
+
+def test_the_bonuses_of_a_late_invitation_take_nothing_from_strangers() -> None:
+    tenfold = Claim.of(Standing.INVITED_LATE, [2 * ORDINARY] * 20, extra=8 * ORDINARY * 20, unchecked=())
+    claims = [claim(Standing.STRANGER, 70), tenfold]
+    assert divide(1000, 10, claims) == [700, 300]
+    assert divide(5000, 10, claims) == [700, 2000]

@@ -60,7 +60,7 @@ function describe({ refusal, invited, paid_first: isPaidFirst, room, promised_it
   if (refusal) return `You cannot submit: ${refusal}.`;
   if (isPaidFirst) return `You are invited for up to ${room} items. You earn bonuses and are paid first.`;
   const standing = invited
-    ? `You are invited for up to ${room} items, and earn bonuses.`
+    ? `You are invited for up to ${room} items, and earn bonuses if the reward lasts.`
     : "Only invited contributors earn bonuses.";
   if (!promised) return standing;
   return `${standing} Up to ${promised} invited items are paid before yours, which can leave nothing.`;
