@@ -115,11 +115,12 @@ class HoldoutRows:
             share = f"{overlap:,} of the {len(self.places):,} test rows"
             found.append(f"{share} also occur in the training data, so the results may be too good")
         for known, column in zip(self.trained, self.columns.values(), strict=True):
-            new = abbreviate(column.names[len(known.names) :])
+            new = column.names[len(known.names) :]
             if new and column.role == "label":
-                found.append(f"rows count as wrong if the training data lacks their class: {new}")
+                found.append(f"rows count as wrong if the training data lacks their class: {abbreviate(new)}")
             elif new:
-                found.append(f"the model reads these values of {column.name!r} as missing: {new}")
+                # Warnings go into the model card, so they must not quote a private row's cells.
+                found.append(f"the model reads {len(new):,} unknown value(s) of {column.name!r} as missing")
             elif column.missing and lacks_gaps(known):
                 found.append(f"the training data has no gaps in {column.name!r}, so the model reads them as the mean")
         return found
