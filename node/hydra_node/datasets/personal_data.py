@@ -15,6 +15,8 @@ from typing import NamedTuple
 import phonenumbers
 from stdnum import luhn
 
+from hydra_node.datasets import unicode
+
 
 class PersonalData(StrEnum):
     """A kind of personal data. The value is its name in messages."""
@@ -130,7 +132,9 @@ def _normalize(text: str) -> str:
     text = text.replace("\\n", "\n")  # a cell may hold JSON
     if text.isascii():
         return text
-    text = _DASH.sub("-", unicodedata.normalize("NFKC", text))
+    # Address books and right-to-left editors put invisible marks into what is copied from them.
+    invisible = {ord(each): None for each in set(text) if unicodedata.category(each) == "Cf"}
+    text = _DASH.sub("-", unicode.normalize("NFKC", text.translate(invisible), portable=False))
     return _FOREIGN_DIGIT.sub(lambda digit: str(int(digit[0])), text)
 
 

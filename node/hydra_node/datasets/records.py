@@ -16,7 +16,6 @@ import re
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from unicodedata import ucd_3_2_0
 
 import numpy as np
 from msgspec.structs import replace
@@ -74,7 +73,7 @@ def encode_name(column: Column, name: str) -> bytes:
     """Return the cell of a category. Raises InvalidDataError if no record can hold this name."""
     where = f"column {column.name!r}: {name[:60]!r}"
     portable = unicode.inert(name)
-    if _CONTROL.search(name) or portable != ucd_3_2_0.normalize("NFC", portable.strip()):
+    if _CONTROL.search(name) or portable != unicode.normalize("NFC", portable.strip()):
         raise InvalidDataError(f"{where} is not a plain name", remedy="remove control and invisible characters")
     encoded = name.encode()
     if len(encoded) > _width(column):

@@ -5,6 +5,8 @@ characters, so those must be made `inert` first.
 """
 
 import re
+import unicodedata
+from typing import Literal
 from unicodedata import ucd_3_2_0
 
 _PRIVATE_USE, _PRIVATE_SIZE = 0xF0000, 0xFFFE
@@ -18,6 +20,18 @@ _UNSPACED = (
 _SPACES = r"\s\u0f0b\u1361"  # Tibetan and Ethiopic have marks for a space
 _PUNCTUATION = r"!-/:-@\u2010-\u2027\u3001-\u3003\u3008-\u301f\uff01-\uff0f\uff1a-\uff20"
 _WORD = re.compile(f"[{_UNSPACED}][{_PUNCTUATION}]*|[^{_SPACES}{_UNSPACED}]+")
+_PIECE = re.compile(r".{1,128}[^ ]{0,128}", re.DOTALL)  # it ends with a word, unless that is very long
+
+
+def normalize(form: Literal["NFC", "NFKC", "NFKD"], text: str, *, portable: bool = True) -> str:
+    """Normalize an untrusted text in linear time: by Unicode 3.2 if `portable`, and otherwise by the current tables.
+
+    Python sorts a run of accents in quadratic time, during which no other thread runs. So it gets only short pieces.
+    """
+    if text.isascii():
+        return text
+    convert = ucd_3_2_0.normalize if portable else unicodedata.normalize
+    return "".join(convert(form, piece) for piece in _PIECE.findall(text))
 
 
 def inert(text: str) -> str:
@@ -31,7 +45,7 @@ def fold(text: str) -> str:
 
     A text that consists of nothing else, such as a few emoji, stays as it is.
     """
-    decomposed = ucd_3_2_0.normalize("NFKD", inert(text)).casefold()
+    decomposed = normalize("NFKD", inert(text)).casefold()
     unseen = [each for each in set(decomposed) if ucd_3_2_0.category(each)[0] in "CM" and each not in "\t\n\r"]
     unseen.append("\u200b")  # the zero-width space, which Unicode 3.2 lists among the spaces
     return " ".join(decomposed.translate(dict.fromkeys(map(ord, unseen))).split()) or decomposed

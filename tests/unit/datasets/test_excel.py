@@ -8,7 +8,7 @@ import openpyxl
 import pytest
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import archives
+from hydra_node.datasets.readers import archives, excel
 from tests.support.ipfs.datasets import create, named_values
 
 
@@ -58,3 +58,12 @@ def test_refusals(tmp_path, monkeypatch, old, new, reason):
     monkeypatch.setattr(archives, "FREE_BYTES", 100_000)
     with pytest.raises(InvalidDataError, match=reason):
         create(workbook(tmp_path, old, new))
+
+
+def test_a_number_format_cannot_inflate_its_cells(tmp_path):
+    book = openpyxl.Workbook()
+    book.active.append(["text"])
+    book.active.append([7])
+    book.active["A2"].number_format = "0" * 10_000
+    book.save(tmp_path / "a.xlsx")
+    assert list(excel.read_rows(tmp_path / "a.xlsx", "", print)) == [(1, ["text"]), (2, [7])]

@@ -2,6 +2,8 @@
 
 import json
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 
 from hydra_node.datasets.errors import InvalidDataError
@@ -13,6 +15,7 @@ from tests.support.ipfs.datasets import create, write_files
 PERSONAL = {
     PersonalData.CARD: (
         "4111 1111 1111 1111 12/29", "in 2024 5555-5555-5555-4444.", "3782 822463 10005", "卡号4111111111111111",
+        "4111\u200e 1111\u200e 1111\u200e 1111",
     ),
     PersonalData.EMAIL: ("Write to a.b+c@mail.example.co.uk.", "请写信给li@example.cn谢谢", "ADA@EXAMPLE.ORG"),
     PersonalData.PHONE: (
@@ -40,6 +43,7 @@ def test_what_is_found():
     "row",
     [
         {"text": "hi", "unused": "ada@example.com"},
+        {"text": "hi", "votes": {"ada@example.com": 1}},
         {"label": "a", "paid_with": 4111111111111111.0},
         {"label": "a", "homePhone": 2025550100},
         {"messages": [{"role": "user", "content": "Hi,\n202-555-0100"}]},
@@ -67,3 +71,16 @@ def test_skipped_rows_leave_no_trace_in_the_columns(tmp_path):
 def test_identifiers_that_pass_the_checksum_by_chance_are_no_cards(tmp_path):
     rows = "key,label\n" + "".join(f"{4111111111111100 + n},a\n" for n in range(30))
     assert len(create(write_files(tmp_path, {"a.csv": rows}))[0]) == 30
+
+
+def test_texts_in_a_binary_column_are_searched(tmp_path):
+    pq.write_table(pa.table({"text": ["hi"], "label": ["a"], "by": [b"ada@example.com"]}), tmp_path / "a.parquet")
+    with pytest.raises(InvalidDataError, match="personal data: column 'by'"):
+        create(tmp_path / "a.parquet")
+
+
+def test_the_names_of_columns_are_searched(tmp_path):
+    path = write_files(tmp_path, {"a.csv": "text,ada@example.com\nhi,yes\n"})
+    with pytest.raises(InvalidDataError, match="in the name of a column"):
+        create(path, personal_data="skip")
+    assert len(create(path, personal_data="keep")[0]) == 1

@@ -1,5 +1,6 @@
 """Stream the rows of an Excel workbook. No formula or macro is run: a formula counts by the result that was saved."""
 
+import re
 import zipfile
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -15,6 +16,7 @@ SUFFIXES = (".xlsx", ".xlsm")
 MAX_UNPACKED_BYTES = 512 * 1024 * 1024
 _MAX_ROWS = 1 << 20  # as in Excel
 _TITLE_ROWS = 10
+_PADDED = re.compile("0{1,255}")  # Excel allows no longer format, which would inflate every cell that uses it
 _AS_CSV = "save the sheet as CSV"
 
 NumberedRow = tuple[int, list[Any]]
@@ -111,6 +113,6 @@ def _value(cell: Any) -> Any:
     value = cell.value
     if isinstance(value, datetime) and value.time() == time.min:
         return value.date()
-    if type(value) is int and set(cell.number_format) == {"0"}:
+    if type(value) is int and _PADDED.fullmatch(cell.number_format):
         return str(value).zfill(len(cell.number_format))  # a postal code, such as 00501
     return value

@@ -3,6 +3,7 @@
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
@@ -77,12 +78,18 @@ def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
     """Yield each text or single number within a cell, after the name of its column or field."""
     if isinstance(cell, str | int | float | Decimal):
         yield heading, values.to_text(cell).strip().removesuffix(".0")
+    elif isinstance(cell, bytes):
+        # Some programs store their texts as binary columns. An image is hardly ever free of zeros and valid UTF-8.
+        if b"\0" not in cell:
+            with suppress(UnicodeDecodeError):
+                yield heading, cell.decode()
     elif isinstance(cell, dict):
         for name, value in cell.items():
+            yield heading, str(name)
             yield from _texts(str(name), value)
     elif isinstance(cell, list | tuple):
         # In a list of words, a number may span several.
         yield heading, " ".join(each for each in cell if isinstance(each, str))
         for each in cell:
-            if isinstance(each, dict | list | tuple):
+            if isinstance(each, bytes | dict | list | tuple):
                 yield from _texts(heading, each)

@@ -107,6 +107,8 @@ class Table:
         Raises:
             InvalidDataError: They have personal data, and the user has chosen neither to skip nor to keep it.
         """
+        if self._publishes and self.options.personal_data != "keep":
+            _refuse_personal_names(published)
         found = self._screening.rows(published) if self._screening else set()
         if not self._screening or not found:
             return
@@ -417,6 +419,16 @@ class Table:
             facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
         facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
         return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _refuse_personal_names(columns: Collection[str]) -> None:
+    """The names of columns are published too. In a file without a header, they are somebody's row."""
+    for name in columns:
+        for finding in personal_data.search(name):
+            raise InvalidDataError(
+                f"stopped before publishing personal data in the name of a column ({finding})",
+                remedy="add a header row, rename the column, or pass --personal-data keep to publish it for good",
+            )
 
 
 def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]:

@@ -4,7 +4,6 @@ import ast
 import json
 import math
 import re
-import unicodedata
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -14,7 +13,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import dates
+from hydra_node.datasets import dates, unicode
 from hydra_node.datasets.columns import Column, DateOrder, Message, ToolCall, abbreviate
 
 # Convert conversations and tools in the formats of OpenAI and ShareGPT to what transformers' chat templates read.
@@ -155,7 +154,7 @@ def to_text(value: Any) -> str:
 @lru_cache(4096)
 def parse(text: str) -> tuple[str, float | None]:
     """Return a short string's canonical spelling as a category and, if it is a number, its value."""
-    name = unicodedata.normalize("NFC", text.strip())
+    name = unicode.normalize("NFC", text.strip(), portable=False)
     if not _NUMBER.fullmatch(name):
         return name, None
     digits = name.replace(".", "").replace(",", ".") if "," in name else name

@@ -275,7 +275,7 @@ def _searchable(text: str) -> str:
     """Return a text's words without case or punctuation, with a space before and after each."""
     # Unicode 3.2 is the one version that all Python releases share.
     separators = {ord(each): " " for each in set(text) if ucd_3_2_0.category(each)[0] not in "LMN"}
-    words = unicode.words(ucd_3_2_0.normalize("NFC", text.translate(separators)).casefold())
+    words = unicode.words(unicode.normalize("NFC", text.translate(separators)).casefold())
     return f" {' '.join(words)} "
 
 

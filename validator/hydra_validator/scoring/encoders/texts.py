@@ -65,7 +65,7 @@ class TextEncoder:
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
         parts = self._parts(items)
-        texts = [unicode.fold(" ".join(each)) for each in parts]
+        texts = [_fold(" ".join(each), self.schema.shape[0]) for each in parts]
         words = [_words(text) for text in texts]
         spelling = hash_characters([" ".join(each) for each in words])
         rows = Rows.of(items, self._embed(parts), spelling, [_hash_words(each) for each in words])
@@ -141,6 +141,11 @@ def _normalize(text: str) -> str:
     return " ".join(_PUNCTUATION.sub("", text.lower()).split())
 
 
+def _fold(text: str, item_bytes: int) -> str:
+    """A ligature folds to up to 18 characters, but a campaign's window allows for only one in each byte of an item."""
+    return unicode.fold(text)[:item_bytes]
+
+
 def _words(folded: str) -> list[str]:
     """Return the units that a copy shares with its source, in any script."""
     words = []
@@ -154,7 +159,7 @@ def _words(folded: str) -> list[str]:
 
 
 def _word_pairs(encoded: bytes) -> set[tuple[str, str]]:
-    return set(itertools.pairwise(_words(unicode.fold(decode_text(encoded)))[:_COUNTED_WORDS]))
+    return set(itertools.pairwise(_words(_fold(decode_text(encoded), len(encoded)))[:_COUNTED_WORDS]))
 
 
 def _hash_words(words: Sequence[str]) -> NDArray[np.uint32]:

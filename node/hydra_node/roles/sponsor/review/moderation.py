@@ -1,7 +1,6 @@
 """Find hate speech and threats in English texts with an ordinary classifier. `benchmarks.hate_speech` measures it."""
 
 import re
-import unicodedata
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
@@ -10,6 +9,7 @@ import torch
 import transformers
 
 from hydra_node.compute.pretrained import library_errors
+from hydra_node.datasets import unicode
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.roles.sponsor.options import Note
@@ -70,7 +70,7 @@ class Moderator:
 
     def _passages(self, text: str) -> Iterator[list[int]]:
         """Yield the tokens of each sentence, since the model overlooks a hateful one among a few harmless ones."""
-        plain = unicodedata.normalize("NFKC", text)  # the vocabulary lacks wide and decorated letters
+        plain = unicode.normalize("NFKC", text, portable=False)  # the vocabulary lacks wide and decorated letters
         for sentence in filter(None, _SENTENCE_END.split(plain)):
             tokens = self.tokenizer.encode(sentence, add_special_tokens=False, verbose=False)
             for start in range(0, max(1, len(tokens) - _OVERLAP_TOKENS), _PASSAGE_TOKENS - _OVERLAP_TOKENS):

@@ -1,0 +1,46 @@
+"""No choice of characters makes a text much costlier to read than its size suggests."""
+
+import time
+import unicodedata
+from collections.abc import Callable
+
+import pytest
+
+from hydra_node.datasets import personal_data, records, unicode
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_validator.scoring.encoders import fit_encoder
+from hydra_validator.scoring.score import NO_MODELS
+
+
+def texts_of(size: int) -> ItemSchema:
+    return ItemSchema(modality="text", dtype="u1", shape=(size,), scale=1, classes=1)
+
+
+def read_groups(text: str) -> object:
+    schema = texts_of(len(text.encode()))
+    return list(find_groups(schema, parse_wants(["mentions=a"], schema), [Item(text.encode(), 0)]))
+
+
+def read_category(text: str) -> object:
+    return records.is_canonical([Column("name", "category", shape=(len(text.encode()),))], text.encode())
+
+
+@pytest.mark.parametrize("read", [unicode.fold, personal_data.find, read_groups, read_category])
+def test_a_run_of_accents_stalls_nobody(read: Callable[[str], object]) -> None:
+    started = time.thread_time()
+    read("@a" + "\u0301" * 100_000 + "\u0316" * 100_000)
+    assert time.thread_time() - started < 3, "sorting these as one run takes ten billion steps"
+
+
+def test_ordinary_words_are_normalized_whole() -> None:
+    text = "Tiếng Việt, 한국어\ncafé " * 100
+    assert unicode.normalize("NFC", unicodedata.normalize("NFD", text)) == text
+
+
+def test_ligatures_do_not_lengthen_what_is_compared() -> None:
+    found = [Item(("\ufdfa" * 99 + ending).encode(), 0) for ending in ("one", "two")]
+    first, second = fit_encoder(texts_of(300), NO_MODELS, found, seed=0).encode(found).appearance
+    assert (first == second).all()
