@@ -14,8 +14,8 @@ from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
 
-NEVER_IMPORTED = {"coincurve"}
-"""eth-keys loads coincurve as a much faster signing backend."""
+NEVER_IMPORTED = {"coincurve", "defusedxml"}
+"""eth-keys loads coincurve as a much faster signing backend, and openpyxl loads defusedxml against XML bombs."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 

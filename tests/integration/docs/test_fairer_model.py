@@ -98,7 +98,7 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
 def test_a_test_set_changes_nothing_that_is_published(folder: Path) -> None:
     def planned(**test: object) -> tuple[object, set[object]]:
         """Return the spec, and what the node holds at the moment when the sponsor would be asked to pay."""
-        held = set()
+        held: set[object] = set()
 
         def on_event(event: events.Event) -> None:
             if isinstance(event, events.Plan):

@@ -15,14 +15,15 @@ from tests.support.ipfs.datasets import create, named_values
 def workbook(folder, old=b"<f>1+2</f>", new=b"<f>1+2</f><v>3</v>"):
     """Write an empty sheet and two tables, with a replacement in their XML that by default calculates the formula."""
     book = openpyxl.Workbook()
-    sales = [
+    sales: list[list[object]] = [
         ["Our sales"],
         [],
         ["day", "zip", "sum", "label"],
         [date(1970, 1, 2), 501, "=1+2", "a"],
         [None, 7, 1.5, "b"],
     ]
-    for title, rows in {"Sales": sales, "Notes": [["text"], ["hi"]]}.items():
+    notes: list[list[object]] = [["text"], ["hi"]]
+    for title, rows in {"Sales": sales, "Notes": notes}.items():
         sheet = book.create_sheet(title)
         for row in rows:
             sheet.append(row)

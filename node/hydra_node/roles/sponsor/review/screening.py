@@ -93,8 +93,11 @@ class Screening:
         with extras.explained():
             from hydra_node.roles.sponsor.review import moderation  # imports torch
 
+        def show_progress(text: str) -> None:
+            self.report(Busy(text))
+
         try:
-            return moderation.Moderator.load(self.model or moderation.MODEL, lambda text: self.report(Busy(text))).flag
+            return moderation.Moderator.load(self.model or moderation.MODEL, show_progress).flag
         except UnsupportedModelError as error:
             what = f"the texts of campaign {self.delivery.campaign} are stored, but not checked for hate speech"
             raise HydraError(f"{what}: {error.what}", remedy=_WAYS_ON) from error
