@@ -23,7 +23,8 @@ _BLURRED, _STATIC = 0.45, 0.75  # photos have a sharpness of 1 to 2, and a grain
 _REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1): 0.05}
 """By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
 _PRIOR_TEXTS = 30
-_GAINS = [0, 2]  # the places in a texture of what the language model and the pairs of words find
+_DIALECT_RATE = 0.2  # how often a text may read better backward if the model lacks many words of its submission
+_GAINS = [0, 3]  # the places in a texture of what the language model and the pairs of words find
 _OTHER_REPLIES = 4
 _LEVELS = 5
 _OTHER_PAIRS = 0.2  # the further share of conflicting rows in a thin class, which may be defined by unusual pairs
@@ -52,13 +53,17 @@ def word_salad(reference: Rows, rows: Rows) -> Mask:
 
 
 def _english_salad(usual: Values, given: Values) -> Mask:
-    gain, words, _ = given.T
-    usual_gain, usual_words, _ = usual.T
+    gain, words, unknown, _ = given.T
+    usual_gain, usual_words, usual_unknown, _ = usual.T
+    # The model follows a dialect less well. Salad of the reference's own words gets no such allowance.
+    strangeness = unknown.sum() / words.sum() - usual_unknown.sum() / max(1, usual_words.sum())
+    dialect_rate = min(_DIALECT_RATE, 3 * strangeness)
     rejected = np.zeros(len(given), np.bool_)
     for lengths, prior in _REVERSIBLE.items():
         members = np.isin(words, lengths)
         flags = usual_gain[np.isin(usual_words, lengths)] < 0
         honest_rate = (flags.sum() + _PRIOR_TEXTS * prior) / (len(flags) + _PRIOR_TEXTS)
+        honest_rate = max(honest_rate, dialect_rate)
         rejected[members] = select_junk(-gain[members], gain[members] < 0, honest_rate, 0.5)
     return rejected
 
@@ -120,8 +125,12 @@ def shuffled_rows(reference: Rows, rows: Rows, categories: int) -> Mask:
     conflict, junk = _conflict(known, given), _conflict(known, _shuffle(given))
     # A population with other proportions conflicts somewhat, but much more once its own columns are shuffled.
     limit = max(percentile(usual, 98), percentile(junk, 40))
-    honest_rate = rate(usual > limit) + _OTHER_PAIRS * rows.thin
-    return select_junk(conflict, conflict > limit, honest_rate, rate(junk > limit))
+    rejected = np.zeros(len(rows), np.bool_)
+    # Judged together, the allowance of thin rows would excuse junk in the other classes.
+    for members, allowance in ((~rows.thin, 0.0), (rows.thin, _OTHER_PAIRS)):
+        own = conflict[members]
+        rejected[members] = select_junk(own, own > limit, rate(usual > limit) + allowance, rate(junk > limit))
+    return rejected
 
 
 def _levels(table: Values, scale: Values, categories: int) -> Integers:

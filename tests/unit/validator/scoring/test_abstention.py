@@ -13,6 +13,8 @@ from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_validator.scoring.coherence import word_salad
+from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
@@ -114,3 +116,32 @@ def test_the_languages_of_a_reference_and_of_short_texts_are_found() -> None:
     assert set(languages.identify(sentences(SWAHILI.split(), 30, length=2), ["en", "es", "sw"])) == {"sw"}
     with pytest.raises(HydraError, match="'Swahili'"):
         languages.check_codes(["es", "Swahili"])
+
+
+def test_rows_of_a_thin_class_do_not_excuse_shuffled_rows_of_the_others() -> None:
+    draw = np.random.default_rng(1)
+
+    def rows(count: int, classes: list[int], *, is_shuffled: bool = False) -> tuple[Item, ...]:
+        labels = draw.choice(classes, count)
+        related = draw.normal(size=(count, 1)) + 0.4 * draw.normal(size=(count, 7))
+        cells = np.column_stack(
+            [draw.normal(3 * labels, 0.5), draw.permuted(related, axis=0) if is_shuffled else related]
+        )
+        return tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(cells, labels, strict=True))
+
+    lot = Submission(0, "", rows(30, [0, 1], is_shuffled=True) + rows(100, [2]))
+    schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=3)
+    assert score_campaign(rows(500, [0, 1]), [lot], schema, seed=1).score == 0
+
+
+def test_a_dialect_may_read_backward_more_often_than_familiar_words() -> None:
+    def read(backward: int, unknown_words: int) -> Rows:
+        features = np.zeros((100, 1), np.int8)
+        texture = np.array([[-1.0 if place < backward else 1.0, 10, unknown_words, 0] for place in range(100)])
+        rows = Rows.of([Item(b"", 0)] * 100, features, features, [None] * 100)
+        return replace(rows, texture=texture, language=np.full(100, "en", object))
+
+    reference = read(backward=2, unknown_words=1)
+    assert not word_salad(reference, read(backward=20, unknown_words=3)).any()
+    assert word_salad(reference, read(backward=20, unknown_words=1)).mean() > 0.3
+    assert word_salad(reference, read(backward=50, unknown_words=3)).mean() > 0.8

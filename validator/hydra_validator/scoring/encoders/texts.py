@@ -95,12 +95,18 @@ class TextEncoder:
         return np.hstack([embed(texts) for texts in zip(*parts, strict=True)])
 
     def _read(self, model: LanguageModel, texts: Sequence[str]) -> Values:
-        """Return how much lower the loss of some words of each text is forward than backward, and their number."""
+        """Read some words of each text forward and backward.
+
+        Returns:
+            For each text (n, 3): how much lower the loss is forward, the number of words, and how many of them are
+            not in the model's vocabulary.
+        """
         windows = [self._choose_words(model, text) for text in texts]
         forward = model.losses([list(itertools.chain(*words)) for words in windows])
         backward = model.losses([list(itertools.chain(*reversed(words))) for words in windows])
         gains = [second.sum() - first.sum() for first, second in zip(forward, backward, strict=True)]
-        return np.array([gains, [len(words) for words in windows]], np.float64).T
+        unknown = [sum(len(tokens) > 1 for tokens in words) for words in windows]
+        return np.array([gains, [len(words) for words in windows], unknown], np.float64).T
 
     def _choose_words(self, model: LanguageModel, text: str) -> list[list[int]]:
         """Return the tokens of consecutive words. Numbers, links and handles say nothing about word order."""
