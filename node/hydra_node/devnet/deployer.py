@@ -9,7 +9,7 @@ from eth_account.types import Language
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.contracts import HydraToken
-from hydra_node.chain.contracts import deploy
+from hydra_node.chain.contracts import deploy, verification
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
@@ -44,7 +44,7 @@ class Deployer:
     url: str
 
     def is_deployed(self) -> bool:
-        """Return whether the contracts have been deployed. Raises HydraError if the chain has lost them since."""
+        """Return whether the contracts have been deployed. Raises HydraError if they are lost or outdated."""
         if not (self.folder / DEPLOYMENT).exists():
             return False
         deployment = self._deployment()
@@ -56,6 +56,11 @@ class Deployer:
                 remedy=f"restore {self.folder / 'data'} and give the --chain that wrote it; "
                 f"or, to start with an empty chain, delete {self.folder / DEPLOYMENT}",
             ) from None
+        if not verification.is_of_this_release(deployment):  # calls would revert without a reason
+            raise HydraError(
+                "this devnet has the contracts of another release of Hydra",
+                remedy=f"for a new devnet, use another HYDRA_HOME, or stop this one and move {self.folder} away",
+            )
         return True
 
     def deploy(self) -> None:

@@ -200,6 +200,17 @@ def test_devnet_does_not_replace_a_lost_chain_unasked(tmp_path: Path) -> None:
         devnet.down()
 
 
+def test_devnet_refuses_the_contracts_of_another_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    devnet = Devnet(tmp_path)
+    try:
+        devnet.up(port=0)
+        monkeypatch.setattr("hydra_node.chain.contracts.plan.addresses_of", lambda *_: {})  # as after a code change
+        with pytest.raises(HydraError, match="another release"):
+            devnet.up()
+    finally:
+        devnet.down()
+
+
 def test_devnet_resumes_its_workers(tmp_path: Path) -> None:
     devnet = Devnet(tmp_path)
     try:

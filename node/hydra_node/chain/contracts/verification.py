@@ -29,7 +29,7 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
     """
     origin = _origin_of(deployment)
     values = plan.parse_values(origin.parameters)
-    if plan.addresses_of(origin.factory, values) != deployment.addresses:
+    if not is_of_this_release(deployment):
         raise InvalidDeploymentError("this release's code did not create these contracts", remedy=_REMEDY)
     try:
         deployment.check(rpc)
@@ -51,6 +51,12 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
             )
         if int.from_bytes(_read(rpc, contract, "createdAt")) < scanned_from:
             raise InvalidDeploymentError(f"starting at block {deployment.block} would hide events", remedy=_REMEDY)
+
+
+def is_of_this_release(deployment: Deployment) -> bool:
+    """Return whether this release's code leads to the deployment's addresses. Raises HydraError."""
+    origin = _origin_of(deployment)
+    return plan.addresses_of(origin.factory, plan.parse_values(origin.parameters)) == deployment.addresses
 
 
 def check_window(rpc: Rpc, window: int) -> None:
