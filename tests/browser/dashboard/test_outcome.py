@@ -43,7 +43,7 @@ def outcome_of(metric: Metric) -> Outcome:
     scores = np.equal(actual, predicted).astype(float)
     overall, *slices = statistics.summarize(metric, parts, scores, np.roll(scores, 40))
     found = {"slices": slices, "worst": slices[0], "confusion": statistics.confusion(actual, predicted)}
-    return Outcome(job=3, baseline=1, test=TITLE, metric=metric, overall=overall, want=slices[0].name, **found)
+    return Outcome(job=3, baseline=1, test=TITLE, metric=metric, overall=overall, wants=[slices[0].name], **found)
 
 
 @pytest.mark.parametrize(

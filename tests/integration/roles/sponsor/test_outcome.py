@@ -111,7 +111,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
 
     assert scores(before)["label=ant"] == (20, 0) and scores(before)["home=farm, label=dog"] == (10, 1)
     assert before.confusion.counts == [[0, 20, 0], [0, 20, 0], [0, 0, 20]]
-    assert (before.worst.name, before.want, after.want) == ("label=ant", "label=ant", "")
+    assert (before.worst.name, before.wants, after.wants) == ("label=ant", ["label=ant"], [])
     verdicts = {each.name: each.change.verdict for each in after.slices}
     assert (verdicts["label=ant"], verdicts["label=cat"]) == ("better", "within chance")
     assert "better: label=ant;" in wording.for_terminal(after)
@@ -142,7 +142,8 @@ def test_texts_are_grouped_by_a_column_that_the_model_does_not_read(ipfs):
     [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
     found = [scores(outcome)[f"dialect={name}"] for name in ("plain", "slang", "(missing)")]
     assert found == [(20, 1), (10, 0), (1, 0)]
-    assert outcome.want == "label=good" and "--want cannot check dialect=slang" in outcome.warnings[-1]
+    assert wording.campaign_options(outcome) == "--want label=good --instructions 'Most needed: dialect=slang'"
+    assert "--want" not in wording.for_card(outcome)
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.outcome import groups, records, statistics, wanted, wording
 from hydra_node.roles.sponsor.outcome.holdout import HoldoutRows
-from hydra_node.roles.sponsor.outcome.results import Metric, Outcome, Verdict
+from hydra_node.roles.sponsor.outcome.results import Estimate, Metric, Outcome, Verdict
 
 
 def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):
@@ -75,7 +75,7 @@ def test_every_suggested_want_selects_exactly_its_rows_in_a_campaign(tmp_path, d
         )
     assert len(parts) == (4 + 3 + 2) + (4 * 3 + 4 * 2 + 3 * 2)
     for part in parts:
-        wants = parse_wants([wanted.suggest([part.conditions], rows.trained)], schema)
+        wants = parse_wants(wanted.suggest([(part.conditions, Estimate(0, 0, 0.1))], 1, rows.trained), schema)
         members = [row for row, numbers in enumerate(find_groups(schema, wants, found)) if schema.classes in numbers]
         assert members == part.rows
 
@@ -101,3 +101,11 @@ def test_warnings_for_the_model_card_quote_no_private_cell(tmp_path):
     with open_table(tmp_path / "test.csv", ReadOptions(), print) as table:
         (warning,) = HoldoutRows.read(table, trained).warnings(0)
     assert "employer" in warning and "Ada" not in warning
+
+
+def test_all_classes_that_fail_alike_are_suggested():
+    right = {"a": 0, "b": 1, "c": 6, "d": 30, "e": 30, "f": 30}
+    overall, *slices = summarize(sorted([*right] * 30), [row < count for count in right.values() for row in range(30)])
+    weak = zip(groups.by_name("label", list(right)), (each.score for each in slices), strict=True)
+    column = Column("label", "category", names=tuple(right))
+    assert wanted.suggest(weak, overall.score.value, [column]) == ["label=a", "label=b"]

@@ -8,7 +8,7 @@ import numpy as np
 
 from hydra_node.datasets import sharded
 from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
-from hydra_node.datasets.columns import abbreviate, with_role
+from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.readers import Report
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
@@ -123,10 +123,10 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
             [run.rows.classes[row] for row in used], [str(run.predictions[row]) for row in used]
         )
         conditions = {part.name: part.conditions for part in parts}
-        weak = [conditions[each.name] for each in large if each.score.value < 1]
-    unchecked = [str(each) for group in weak[:1] for each in group if not wanted.is_checkable(each, run.rows.trained)]
-    if unchecked:
-        warnings.append(f"--want cannot check {abbreviate(unchecked)}: ask for that in the campaign's instructions")
+        weak = [(conditions[each.name], each.score) for each in large if each.score.value < 1]
+    unchecked = [
+        str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, run.rows.trained)
+    ]
     return Outcome(
         job=run.job,
         baseline=baseline.job if baseline else None,
@@ -136,6 +136,7 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
         slices=slices,
         worst=large[0] if large else None,
         confusion=confusion,
-        want=wanted.suggest(weak, run.rows.trained),
+        wants=wanted.suggest(weak, overall.score.value, run.rows.trained),
+        uncheckable=unchecked,
         warnings=warnings,
     )

@@ -85,7 +85,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
             of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.
         worst: The weakest slice that has at least 10 rows.
         confusion: For a classifier, which classes it mistakes for which.
-        want: A value for `CampaignRequest.wants` that asks for what the model is weakest at, or "".
+        wants: Values for `CampaignRequest.wants` that ask for what the model is weakest at.
+        uncheckable: Conditions of the weakest slice that only a campaign's instructions can ask for, such as a dialect.
         warnings: What limits these results, such as test rows that were also trained on.
     """
 
@@ -97,5 +98,6 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     slices: list[Slice]
     worst: Slice | None = None
     confusion: Confusion | None = None
-    want: str = ""
+    wants: list[str] = []
+    uncheckable: list[str] = []
     warnings: list[str] = []

@@ -42,9 +42,10 @@ def sections(outcome: Outcome) -> list[Section]:
 
 def campaign_options(outcome: Outcome) -> str:
     """Return the options of `campaign create` that ask for what the model is weakest at, or ""."""
-    if not outcome.want:
-        return ""
-    return terminal.shell_command(["--want", outcome.want])
+    options = [["--want", want] for want in outcome.wants]
+    if outcome.uncheckable:
+        options.append(["--instructions", f"Most needed: {', '.join(outcome.uncheckable)}"])
+    return " ".join(map(terminal.shell_command, options))
 
 
 def headline(outcome: Outcome) -> str:
@@ -58,8 +59,9 @@ def for_terminal(outcome: Outcome) -> str:
     tables = [_cells(outcome, section) for section in sections(outcome)]
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
     findings = _findings(outcome)
-    if outcome.want:
-        findings.append(f"for the next campaign: {campaign_options(outcome)}")
+    options = campaign_options(outcome)
+    if options:
+        findings.append(f"for the next campaign: {options}")
     aligned = ["\n".join(_align(row, widths) for row in table) for table in tables]
     return "\n\n".join([headline(outcome), *aligned, "\n".join(findings)]).strip()
 
