@@ -153,6 +153,7 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
     page.reload()  # as after a phone has discarded the tab for its camera
     expect(page.locator("#items li")).to_have_count(20, timeout=TIMEOUT_MS)
     expect(page.locator("#groups tr", has_text="In color").locator("td")).to_have_text(["120", "+20%"])
+    expect(page.locator("#needed")).not_to_contain_text("%")  # a stranger earns no bonus
     check_layout(page, "photos")
     page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
     submit(page)

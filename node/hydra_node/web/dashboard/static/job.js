@@ -44,7 +44,7 @@ export function job(page) {
 function groups(rows) {
   const columns = [
     ["Group", (row) => row.group],
-    ["Extra pay", (row) => (row.extra_percent ? `+${row.extra_percent}%` : "–"), "number"],
+    ["Bonus if invited", (row) => (row.extra_percent ? `+${row.extra_percent}%` : "–"), "number"],
     ["In the reference", (row) => count(row.reference), "number"],
     [
       "Accepted",

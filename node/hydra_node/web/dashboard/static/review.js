@@ -123,6 +123,7 @@ export class ReviewPage {
       ),
       h("div", { class: "panel" }, table("Lots", columns, lots.slice(this.#start, this.#start + pageSize))),
       this.#pager(lots.length, pageSize),
+      nothing("Unchecked items were accepted although validators could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
   }

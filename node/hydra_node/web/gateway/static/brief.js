@@ -47,9 +47,7 @@ export function showNews(campaign, currency) {
 
 /** Return the groups that the sponsor has named or, without any, the classes of which it has far fewer than of others. */
 function mostWanted({ groups, wanted_groups: named }) {
-  if (named) {
-    return groups.slice(0, named).map(({ group, extra_percent: extra }) => (extra ? `${group} +${extra}%` : group));
-  }
+  if (named) return groups.slice(0, named).map((each) => each.group);
   const largest = Math.max(...groups.map((each) => each.reference));
   const thin = groups.filter((each) => 2 * each.reference < largest);
   return thin.slice(0, THIN_CLASSES_SHOWN).map((each) => each.group);

@@ -192,7 +192,7 @@ function pay({ amount_wei: amount, currency, paid, error }, to) {
 
 function verdict({ scores, reasons, fault }, index) {
   if (!scores) return null;
-  if (scores[index]) return h("div", { class: "verdict good" }, `Accepted, score ${scores[index]} of 64`);
+  if (scores[index]) return h("div", { class: "verdict good" }, "Accepted");
   const reason = fault || reasons[index] || "no reason given";
   return h("div", { class: "verdict bad" }, `Rejected: ${REASONS[reason] ?? reason.replaceAll("-", " ")}`);
 }
