@@ -8,7 +8,6 @@ import typer
 
 from hydra_node.cli.console import entry
 from hydra_node.cli.console.client_options import (
-    ChainOptions,
     SignerOptions,
     SwarmOptions,
     WorkerNodeOptions,
@@ -21,9 +20,18 @@ from hydra_node.cli.console.options import (
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
+from hydra_node.client import datasets
 from hydra_node.client.escrow import appeal_round
+from hydra_node.client.inputs import names
 from hydra_node.client.node import Node
-from hydra_node.client.reference import load_located, locate_models, note_duplicates, note_unchecked, note_wants
+from hydra_node.client.reference import (
+    load_located,
+    locate_models,
+    note_duplicates,
+    note_unchecked,
+    note_wants,
+    warn_of_languages,
+)
 from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
@@ -80,13 +88,13 @@ def score(
     context: typer.Context,
     submissions: Annotated[list[Path] | None, typer.Argument(help="Data to score, in the order of commitment.")] = None,
     *,
-    reference: Annotated[Path | None, typer.Option(help=f"Clean reference set: {FORMATS}.")] = None,
+    reference: Annotated[str, typer.Option(help=f"Clean reference set: {FORMATS}; a CID; or campaign:N.")] = "",
     campaign: Annotated[int | None, typer.Option(min=1, help="Use this campaign's reference and rules.")] = None,
     scoring: ScoringOptions,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
     columns: SchemaOptions,
-    chain: ChainOptions,
+    signer: SignerOptions,
     swarm: SwarmOptions,
     output: Output,
 ) -> None:
@@ -102,35 +110,33 @@ def score(
 
     options = columns.read_options(drop=())  # --drop applies to the reference only
     standing = Standing.INVITED if invited else Standing.STRANGER
+    session = open_client(output, signer, swarm).session
     if reference and not campaign:
-        dry_run = LocalCampaign.from_file(
-            reference,
-            columns.read_options(),
-            output.note,
-            new_classes=scoring.new_class or (),
-            wants=scoring.want or (),
-        )
+        source = names.resolve(session, reference)
+        with datasets.scan(session, source, columns.read_options(), publishes=False) as table:
+            dry_run = LocalCampaign.from_table(table, new_classes=scoring.new_class or (), wants=scoring.want or ())
         dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
-        lots = dry_run.read(submissions or (), options, output.note, standing)
+        lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
         languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, scoring.language or ()).languages
         located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note, languages)
         dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
-        session = open_client(output, chain, swarm).session
         reader = session.reader
         output.report(Busy("waiting for the campaign's reference and models"))
         dry_run = session.run(lambda _: LocalCampaign.fetch(reader, Node(session), campaign, output.note))
-        lots = dry_run.read(submissions or (), options, output.note, standing)
+        lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
+    for lot in lots:
+        warn_of_languages(output.note, lot.path, lot.items, dry_run.languages)
     output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
     if not lots:
         output.details("reference", dry_run.assess())
         return
     output.report(Busy("waiting for the scores"))
-    results, coverage = dry_run.describe(lots)
+    results, coverage = dry_run.describe(lots, standing)
     for result in results:
         rejected = result.pop("rejected_items", [])
         output.details("submission", result)

@@ -47,7 +47,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     invited = list(dict.fromkeys(map(session.address_of, _as_tuple(request.invite))))
-    with datasets.scan(session, names.resolve(session, request.reference), request.columns) as table:
+    source = names.resolve(session, request.reference)
+    with datasets.scan(session, source, request.columns, publishes=True) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
             instructions=request.instructions,
@@ -71,9 +72,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     packed = items.pack(schema, examples)
     wants = parse_wants(_as_tuple(request.wants), schema)
     client = session.signer
-    key = request_key(
-        request, client.currency, "reference", "encoder", "language_model", reference=names.name_of(request.reference)
-    )
+    key = request_key(request, client.currency, "reference", "encoder", "language_model", reference=source)
     resumed = resume_opening(session, key)
     if resumed:
         _invite(session, resumed, key, invited, session.report)

@@ -4,7 +4,6 @@ import asyncio
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
@@ -108,7 +107,8 @@ class Campaign(Escrowed[Dataset]):
         already committed.
 
         Args:
-            address: The contributor. Without one, the result has a secret `link` for the first account that uses it.
+            address: The contributor's address, or a local wallet's name. Without one, the result has a secret `link`
+                for the first account that uses it.
             max_items: The most items that it covers. Default: one full submission.
             gateway: The URL of the page that a link opens. Without it, append the link to any gateway's URL.
 
@@ -118,14 +118,14 @@ class Campaign(Escrowed[Dataset]):
         if address is not None and gateway:
             raise HydraError("only a link opens a gateway", remedy="leave out the address or the gateway")
         link = new_link(self.number, gateway) if address is None else ""
-        key = key_of(link, self.number).address if address is None else parse_address(address)
+        key = key_of(link, self.number).address if address is None else self._session.address_of(address)
         client, report = self._session.signer, self._session.report
         (made,) = inviting.invite(client, self.number, [key], report, max_items=max_items, is_link=bool(link))
         return replace(made, link=link)
 
     def revoke_invitation(self, key: str) -> None:
         """Revoke the invitation with this key or for this address. Raises HydraError if it has been used."""
-        self._session.signer.submissions.revoke_invitation(self.number, parse_address(key))
+        self._session.signer.submissions.revoke_invitation(self.number, self._session.address_of(key))
 
     def status(self) -> CampaignStatus:
         """Return the campaign's current state, from the chain and from peers."""

@@ -132,16 +132,18 @@ def key_ring(session: Session) -> KeyRing:
 
 
 @contextmanager
-def scan(session: Session, source: str, columns: ReadOptions) -> Iterator[Table]:
-    """Scan data that will be published: a path, a hub name, or the CID of a file, a folder or a public dataset."""
+def scan(session: Session, source: str, columns: ReadOptions, *, publishes: bool) -> Iterator[Table]:
+    """Like `open_table`, also for the CID of a file, a folder or a public dataset."""
     with ExitStack() as stack:
         if importing.file_cid(source) or importing.dataset_cid(source):
             yield _with_peers(
                 session,
-                lambda ipfs: stack.enter_context(importing.scan(ipfs, source, columns, session.note, publishes=True)),
+                lambda ipfs: stack.enter_context(
+                    importing.scan(ipfs, source, columns, session.note, publishes=publishes)
+                ),
             )
         else:
-            yield stack.enter_context(open_table(source, columns, session.note, publishes=True))
+            yield stack.enter_context(open_table(source, columns, session.note, publishes=publishes))
 
 
 def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> Dataset:

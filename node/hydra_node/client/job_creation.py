@@ -91,7 +91,7 @@ class JobCreation:
         session = self.session
         currency = session.signer.currency
         # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
-        key = "" if self._has_module else job_key(self.request, currency)
+        key = "" if self._has_module else job_key(self.request, currency, list(self._sources.values()))
         number = resume_opening(session, key) if key else None
         if number is None:
             if key:
@@ -360,12 +360,15 @@ def _note(report: Listener, text: str) -> None:
     report(Planning(text))
 
 
-def job_key(request: JobRequest, currency: Currency) -> str:
-    """Return the key by which a request that names its model finds its job again."""
+def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
+    """Return the key by which a request that names its model finds its job again.
+
+    The `sources` are its data after `names.resolve`, so that a changed review counts like an edited file.
+    """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
     # The test set is no part of the job, so a corrected one must not escrow a second reward.
-    return request_key(request, currency, *inputs, data=names.names_in(request.data), test=None, group_by=())
+    return request_key(request, currency, *inputs, data=sources, test=None, group_by=())
 
 
 def _describe_checking(price: Quote) -> str:

@@ -1,7 +1,8 @@
-"""A campaign's reference set: the models that compare items with it, and advice for the sponsor about it."""
+"""A campaign's reference set: the models that compare items with it, and advice about it."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from statistics import mode
 from typing import Any
 
 from numpy.typing import NDArray
@@ -13,7 +14,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
-from hydra_node.protocol.campaigns.languages import check_codes
+from hydra_node.protocol.campaigns.languages import check_codes, others_among
 from hydra_node.protocol.campaigns.policy import (
     ADVISED_REFERENCE,
     MIN_REFERENCE,
@@ -21,6 +22,7 @@ from hydra_node.protocol.campaigns.policy import (
     ItemSchema,
     check_roles,
 )
+from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -83,10 +85,20 @@ def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], de
     if further:
         note(f"languages that cannot be fully checked: {', '.join(further)}")
     if thin or further:
-        note(
-            f"  their items are accepted as unchecked, and strangers' share at most {UNCHECKED_PERCENT}% of the reward"
-        )
+        note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
     return abstention
+
+
+def warn_of_languages(note: Note, name: str, found: Sequence[Item], accepted: Sequence[str]) -> None:
+    """Warn a contributor of texts in other languages than a campaign's, which has none unless it collects texts."""
+    if not accepted:
+        return
+    others = others_among([decode_text(item.features) for item in found], accepted)
+    if others:
+        note(
+            f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "
+            f"{mode(others)}. The campaign accepts only {', '.join(accepted)}, so they will probably be rejected"
+        )
 
 
 def note_blind_spots(note: Note, schema: ItemSchema) -> None:
@@ -125,7 +137,9 @@ def note_wants(note: Note, schema: ItemSchema, wants: Sequence[WantedGroup], ref
     abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
         note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")
-        if not count and any(each.comparison == "=" for each in want.conditions):
+        # A class without examples was declared, and its spelling checked, when the reference was read.
+        names = {each.value for each in want.conditions if each.comparison == "="}
+        if not count and names.difference(schema.class_names):
             note("  no item of the reference set matches, so check the spelling: names must match exactly")
         if not is_editable(want, schema):
             continue

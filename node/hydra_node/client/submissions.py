@@ -19,6 +19,7 @@ from hydra_node.client.account import require_tokens
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import Handle
 from hydra_node.client.node import Node
+from hydra_node.client.reference import warn_of_languages
 from hydra_node.client.session import Session
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, save
 from hydra_node.datasets.items import Schema
@@ -32,7 +33,7 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
-from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait
+from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.scores import submission_bit
 from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
@@ -145,6 +146,7 @@ def submit(
             policy = await submitter.policy()
             found = await asyncio.to_thread(to_items, table, policy.item_schema)
             prepared = await asyncio.to_thread(prepare_items, policy, found, license_name, table.name)
+            await asyncio.to_thread(warn_of_languages, session.note, table.name, found, policy.languages)
             return policy, prepared, await submitter.is_committed(prepared)
 
     async def contribute(report: Listener) -> int:
@@ -181,6 +183,8 @@ def submit(
 
 def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admission:
     client.history.refresh()
+    if has_closed(client, campaign):
+        raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node campaign list")
     if link_key is None:
         return find_admission(client.history, campaign, client.address)
     admission = find_admission(client.history, campaign, client.address, link_key.address)
@@ -193,7 +197,7 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
     if policy.instructions:
         yield f"the sponsor writes: {' '.join(policy.instructions.split())}"
     yield (
-        f"an accepted item earns up to {client.currency.format(policy.price_wei)} before bonuses; "
+        f"an ordinary item earns up to {client.currency.format(policy.price_wei)}; "
         f"{committed_items(client.history, campaign):,} of {policy.wanted_items(job.reward - job.validator_fee):,} "
         "wanted items are submitted, and beyond that number the pay is shared"
     )

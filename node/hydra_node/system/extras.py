@@ -22,7 +22,7 @@ class Extra(StrEnum):
     GPU = auto()
 
 
-_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub", "py3langid")
+_MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
     Extra.SPONSOR: (*_MODELS, "datasets", "peft", "scipy", "sklearn"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),

@@ -99,6 +99,8 @@ def test_missed_reveal_reports_forfeited_bond_without_resubmitting(
     assert late.stderr.strip() == f"hydra-node: {ended}: the bond of 2 HYDRA is lost"
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [item["state"] for item in listed if item["submission"] == due["submission"]] == ["missed"]
+    new = hydra(*command[:-1], save(tmp_path / "later.npz", 250, 300))
+    assert "no longer accepts data" in new.stderr and "Submit" not in new.stdout
 
 
 def test_interrupt_during_rpc_outage_exits_promptly(tmp_path: Path) -> None:
@@ -126,10 +128,12 @@ def test_a_link_is_made_used_and_listed(home: Path, hydra: Command, campaign: st
     command = ("data", "submit", "--campaign", campaign, "--file", save(tmp_path / "own.npz", 400, 430), "--invitation")
     pasted = hydra(*command, made["link"])
     assert "save the link in a file" in pasted.stderr and made["link"] not in pasted.stderr
-    (tmp_path / "link.txt").write_text(made["link"] + "\n")
+    (tmp_path / "link.txt").write_text(f"Here is your link: <{made['link']}>.\nThank you!\n")
     with started(home, *command, str(tmp_path / "link.txt")) as contributor:
         until(contributor.stdout, "committed")
     assert "no unused invitation" in hydra(*invite, made["key"], "--revoke").stderr
+    assert client_of(home, "sponsor").address in hydra(*invite, "sponsor").stdout
+    assert "revoked" in hydra(*invite, "sponsor", "--revoke").stdout
     shown = hydra("campaign", "show", campaign).stdout
     for expected in (made["key"], "items wanted: 100", "items submitted: 30", "pay expected: ", "8 x 8"):
         assert expected in shown

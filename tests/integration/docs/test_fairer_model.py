@@ -9,8 +9,10 @@ from pathlib import Path
 import pyarrow.parquet as pq
 import pytest
 from playwright.sync_api import expect, sync_playwright
+from typer.testing import CliRunner
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, events, run_dashboard
+from hydra_validator.cli import app as validator
 from tests.support.browser import FLAGS, SCREENSHOTS, require_browser
 from tests.support.commands import run_in
 from tests.support.tutorials import blocks_of, shell_running
@@ -92,6 +94,9 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     assert sum(group.reference for group in following.status().coverage) == rows
     with pytest.raises(HydraError, match="not found"):
         client.dataset("campaign:1")
+    environment = {"HYDRA_HOME": str(folder / HOME), "HYDRA_PASSWORD": PASSWORD}
+    scored = CliRunner().invoke(validator, "score --reference campaign:2", env=environment, catch_exceptions=False)
+    assert f"scoring {rows} items" in scored.stdout
 
 
 @pytest.mark.slow
@@ -120,3 +125,20 @@ def test_a_lost_test_set_costs_neither_the_job_nor_its_export(folder: Path, caps
     moved.rename(folder / LOANS / "test.csv")
     job.wait()
     assert f"worst subgroup: {WEAKEST}" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_a_request_is_resumed_only_while_the_review_is_the_same(folder: Path) -> None:
+    client = client_in(folder)
+
+    def opened() -> set[int]:
+        job = client.create_job(JobRequest(model="mlp", data="campaign:2", reward=100))
+        return {job.number, client.create_campaign(CampaignRequest(reference="campaign:2", reward=100)).number}
+
+    first = opened()
+    review = client.campaign(2).review()
+    item = review.items(1, state="kept")[0].index
+    review.drop(1, [item])
+    assert opened().isdisjoint(first)
+    review.restore(1, [item])
+    assert opened() == first

@@ -12,6 +12,7 @@ import pytest
 from typer.testing import CliRunner
 
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
 from hydra_validator.campaign.local import LocalCampaign
 from hydra_validator.cli import app
 from hydra_validator.scoring.rows import find_faults
@@ -107,7 +108,8 @@ def test_unlabeled_texts_are_scored(tmp_path: Path) -> None:
 def test_a_table_row_has_only_one_encoding(tmp_path: Path, size: float, color: bytes) -> None:
     """Otherwise copies could differ in ways that vanish from the dataset."""
     (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
-    found = LocalCampaign.from_file(tmp_path / "a.csv", ReadOptions(), print)
+    with open_table(tmp_path / "a.csv", ReadOptions(), print) as table:
+        found = LocalCampaign.from_table(table)
     forged = replace(found.reference[0], features=struct.pack("<f192s", size, color))
     assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
 
@@ -138,3 +140,22 @@ def test_wanted_groups_are_counted(tmp_path: Path) -> None:
 def test_duplicates_in_the_reference_are_reported(tmp_path: Path) -> None:
     reference = write_lines(tmp_path / "a.jsonl", [{"size": size, "label": size % 2} for size in range(30)] * 2)
     assert "has 30 duplicates" in CliRunner().invoke(app, ["score", "--reference", str(reference)]).stdout
+
+
+@pytest.mark.parametrize("is_declared", [False, True])
+def test_contributors_are_warned_of_an_undeclared_language(tmp_path: Path, is_declared: bool) -> None:
+    english = [{"text": f"The train that should have left this morning is {n} minutes late"} for n in range(40)]
+    german = [{"text": "Der Zug, der heute Morgen abfahren sollte, hat schon wieder eine Stunde Verspätung"}]
+    files = write_lines(tmp_path / "a.jsonl", english), write_lines(tmp_path / "b.jsonl", german + english[:2])
+    command = ["score", "--encoder=none", "--language-model=none", "--reference", *map(str, files)]
+    printed = CliRunner().invoke(app, command + ["--language=de"] * is_declared, catch_exceptions=False).stdout
+    assert (f"1 of the 3 texts in {files[1]} seem to be in another language, such as de" in printed) != is_declared
+
+
+def test_a_rejected_item_is_named_by_its_place_in_the_file(tmp_path: Path) -> None:
+    texts = [{"text": prompt} for prompt, _ in exchanges(60)]
+    too_long = {"text": "word " * 1000}
+    reference = write_lines(tmp_path / "a.jsonl", texts[:40])
+    lot = write_lines(tmp_path / "b.jsonl", [too_long, texts[0], *texts[40:]])
+    _, listed = score("--encoder", "none", "--reference", reference, lot, "--items")
+    assert listed["items"][0] == {"item": f"{lot}, line 2", "reason": "exact-duplicate"}

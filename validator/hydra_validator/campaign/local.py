@@ -13,13 +13,13 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.client.node import Node
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
-from hydra_node.datasets.readers.table import open_table
+from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy, ItemSchema
-from hydra_node.protocol.campaigns.reading import infer_schema, read_items, to_items
+from hydra_node.protocol.campaigns.reading import infer_schema, located_items, to_items
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
@@ -34,6 +34,15 @@ _HELD_OUT = 5  # every fifth item
 
 
 @dataclass(frozen=True)
+class LocalLot:
+    """The items at a path, with the file and row of each, by which a contributor finds the rejected ones."""
+
+    path: str
+    items: tuple[Item, ...]
+    locations: tuple[str, ...]
+
+
+@dataclass(frozen=True)
 class LocalCampaign:
     """What a campaign scores against. It knows neither the final seed nor other contributors' items."""
 
@@ -45,19 +54,10 @@ class LocalCampaign:
     languages: Sequence[str] = ()
 
     @classmethod
-    def from_file(
-        cls,
-        path: Path,
-        options: ReadOptions,
-        report: Report,
-        *,
-        new_classes: Sequence[str] = (),
-        wants: Sequence[str] = (),
-    ) -> Self:
+    def from_table(cls, table: Table, *, new_classes: Sequence[str] = (), wants: Sequence[str] = ()) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
-        with open_table(path, options, report) as table:
-            schema = ItemSchema.from_dict(infer_schema(table, new_classes=new_classes, wants=wants))
-            return cls(schema, to_items(table, schema))
+        schema = ItemSchema.from_dict(infer_schema(table, new_classes=new_classes, wants=wants))
+        return cls(schema, to_items(table, schema))
 
     @classmethod
     async def fetch(cls, client: ChainClient, node: Node, campaign: int, report: Report) -> Self:
@@ -69,13 +69,15 @@ class LocalCampaign:
             models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
         return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each, policy.languages)
 
-    def read(self, paths: Sequence[Path], options: ReadOptions, report: Report, standing: Standing) -> list[Submission]:
-        """Read each path as the submission of another contributor. Raises InvalidDataError."""
-        found = (tuple(read_items(path, self.schema, options, report)) for path in paths)
-        return [Submission(number, str(paths[number]), items, standing=standing) for number, items in enumerate(found)]
+    def read(self, path: Path, options: ReadOptions, report: Report) -> LocalLot:
+        """Read a contributor's file or folder. Raises InvalidDataError."""
+        with open_table(path, options, report) as table:
+            located = located_items(table, self.schema)
+        return LocalLot(str(path), tuple(item for _, item in located), tuple(where for where, _ in located))
 
-    def describe(self, submissions: Sequence[Submission]) -> tuple[list[dict[str, Any]], list[Coverage]]:
-        """Return the outcome of each submission and of each group. Raises InvalidReferenceError."""
+    def describe(self, lots: Sequence[LocalLot], standing: Standing) -> tuple[list[dict[str, Any]], list[Coverage]]:
+        """Return the outcome of each lot and of each group. Raises InvalidReferenceError."""
+        submissions = [Submission(number, lot.path, lot.items, standing=standing) for number, lot in enumerate(lots)]
         scored = self._score(submissions)
         outcomes = [
             {
@@ -87,9 +89,11 @@ class LocalCampaign:
                 "score_per_item": round(entry.score / max(1, len(entry.reasons)), 1),
                 "pay_share": round(entry.score / max(1, scored.score), 4),
                 "rejected": dict(Counter(filter(None, entry.reasons)).most_common()) or None,
-                "rejected_items": [(place, reason) for place, reason in enumerate(entry.reasons) if reason],
+                "rejected_items": [
+                    (lot.locations[place], reason) for place, reason in enumerate(entry.reasons) if reason
+                ],
             }
-            for entry in scored.submissions
+            for lot, entry in zip(lots, scored.submissions, strict=True)
         ]
         return outcomes, describe_groups(self.schema, self.wants, scored.groups)
 

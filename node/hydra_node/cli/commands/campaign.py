@@ -105,7 +105,7 @@ def create(
 
 def invite(
     number: NumberArgument,
-    address: Annotated[str | None, typer.Argument(help="The contributor. Default: make a link.")] = None,
+    address: Annotated[str | None, typer.Argument(help="Address or wallet. Default: make a link.")] = None,
     *,
     max_items: Annotated[
         int | None, typer.Option(min=12, help="Items that it covers. Default: one submission.")

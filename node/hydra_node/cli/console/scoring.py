@@ -38,3 +38,5 @@ def show_coverage(output: Output, coverage: Sequence[Coverage]) -> None:
     if any(row.submitted is not None for row in coverage):
         columns += ["submitted", "accepted", "accepted_percent"]
     output.table("groups", columns, [[getattr(row, name) for name in columns] for row in coverage], "no groups")
+    if any(row.extra_percent for row in coverage):
+        output.note("only invited contributors earn the extra percent")

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
+from hydra_node.protocol.campaigns.wants import WantedGroup, class_bonuses, find_groups
 
 
 class GroupCounts(NamedTuple):
@@ -75,8 +75,10 @@ def describe_groups(
         for number, want in enumerate(wants, schema.classes)
         if number in by_number
     ]
+    # A wanted class is listed twice, and its own row must not deny the bonus.
+    bonuses = class_bonuses(wants, schema)
     classes = [
-        Coverage(number, name, 0, *by_number[number])
+        Coverage(number, name, bonuses.get(name, 0), *by_number[number])
         for number, name in enumerate(schema.class_names or ["all"])
         if number in by_number
     ]

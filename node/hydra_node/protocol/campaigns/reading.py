@@ -1,12 +1,10 @@
 """Conversion of users' data to a campaign's fixed-shape items."""
 
 import difflib
-import logging
 import math
 import re
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -17,7 +15,7 @@ from hydra_node.datasets import features, items, records, unicode
 from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
 from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles
-from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.wants import wanted_classes
@@ -31,7 +29,6 @@ _ITEM_OVERHEAD = 128
 _HEADROOM = 2  # times the longest text of the reference
 _SHOWN_ROWS = 10
 _BOUNDARY = re.compile(rb"[\0-\3]+")
-_log = logging.getLogger(__name__)
 
 
 def infer_schema(
@@ -103,19 +100,16 @@ def infer_schema(
     }
 
 
-def read_items(
-    path: Path, schema: ItemSchema, options: ReadOptions | None = None, report: Report = _log.info
-) -> list[items.Item]:
-    """Read a file, folder or archive as a campaign's items. See `to_items`."""
-    with open_table(path, options or ReadOptions(), report) as table:
-        return to_items(table, schema)
-
-
 def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
     """Convert a table to items, matching columns and classes by name and resizing images.
 
     A row with too long a text or name is reported and left out. Any other fault raises InvalidDataError.
     """
+    return [item for _, item in located_items(table, schema)]
+
+
+def located_items(table: Table, schema: ItemSchema) -> list[tuple[str, items.Item]]:
+    """Like `to_items`, with each item's file and row."""
     size = items.item_bytes(items.Schema.of(schema))
     limit = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))
     if table.count > limit:
@@ -137,7 +131,7 @@ def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
     for where, row in table.rows(matched):
         missing = {name: None for name, spellings in gaps.items() if row[name] in spellings}
         try:
-            found.append(_to_item(schema, columns, row | missing))
+            found.append((where, _to_item(schema, columns, row | missing)))
         except TooLongError as error:
             too_long.append(f"{where}, {error.what}, but the campaign takes {error.expected}")
         except InvalidDataError as error:

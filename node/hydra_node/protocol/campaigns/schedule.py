@@ -3,8 +3,10 @@
 import math
 
 from hydra_node.chain.bindings.events import ResultProposed
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.protocol.campaigns.capacity import TIME_MARGIN
 
 _FINALITY_WAITS = 3  # before ballots are committed, before they are revealed, and for the pay itself
@@ -39,3 +41,10 @@ def format_wait(seconds: int) -> str:
     if seconds > 3 * _HOUR:
         return f"{math.ceil(seconds / _HOUR)} h"
     return f"{max(1, math.ceil(seconds / _MINUTE))} min"
+
+
+def has_closed(client: ChainClient, campaign: int) -> bool:
+    """Return whether it is too late to submit to a campaign, or to invite to it. Blocking."""
+    job = client.escrow.job(campaign)
+    is_overdue = chain_time(client.rpc) >= client.submissions.deadlines(campaign).commit_end
+    return is_overdue or bool(job.cancelled_at or job.ended_at)

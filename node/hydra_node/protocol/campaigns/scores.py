@@ -93,8 +93,16 @@ class Scores(Document, frozen=True, kw_only=True, forbid_unknown_fields=False):
 
     def explain(self, entry: ScoredSubmission) -> str:
         """Return the submission's fault, or else its rejected item counts by reason."""
-        counts = Counter(self.reasons[index] for index in entry.reasons if 0 < index < len(self.reasons))
+        counts = Counter(self.reasons[index] for index in entry.reasons if UNCHECKED < index < len(self.reasons))
         return entry.fault or ", ".join(f"{count} {reason.replace('-', ' ')}" for reason, count in counts.most_common())
+
+    def summarize(self, entry: ScoredSubmission) -> str:
+        """Tell a contributor how many of its items were accepted, and why the others were not."""
+        text = f"{len(entry.accepted)} of {len(entry.buckets)} items accepted"
+        if entry.unchecked:
+            text += f", including {len(entry.unchecked)} that validators could not check"
+        why = self.explain(entry)
+        return f"{text} (rejected: {why})" if why else text
 
     def of(self, submission: int) -> ScoredSubmission:
         """Return the result of a submission, or raise InvalidScoresError if it is missing."""

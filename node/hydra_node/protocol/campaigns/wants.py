@@ -147,6 +147,17 @@ def is_editable(want: WantedGroup, schema: ItemSchema) -> bool:
     return any(subjects[condition.subject] in _PHOTO_MEASURES + _TEXT_MEASURES for condition in want.conditions)
 
 
+def class_bonuses(wants: Sequence[WantedGroup], schema: ItemSchema) -> dict[str, int]:
+    """Return the highest extra percentage of each class that a wanted group names, without any further condition."""
+    subjects = _subjects(schema)
+    bonuses = {}
+    for want in sorted(wants, key=lambda each: each.extra_percent):
+        first, *others = want.conditions
+        if not others and subjects[first.subject] is _Subject.CLASS and first.comparison == "=":
+            bonuses[first.value] = want.extra_percent
+    return bonuses
+
+
 def find_groups(schema: ItemSchema, wants: Sequence[WantedGroup], found: Sequence[items.Item]) -> Iterator[list[int]]:
     """Yield the groups of each item.
 

@@ -19,7 +19,7 @@ from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations, promised_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 
-_LINK = re.compile(r"#invite=([0-9]{1,18})-([0-9a-f]{64})\Z")
+_LINK = re.compile(r"#invite=([0-9]{1,18})-([0-9a-f]{64})\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +89,8 @@ def new_link(campaign: int, gateway: str) -> str:
 
 
 def key_of(link: str, campaign: int) -> Wallet:
-    """Return a link's key. Raises HydraError, which never quotes the link."""
-    match = _LINK.search(link.strip())
+    """Return the key of a link, which may be part of a message. Raises HydraError, which never quotes the link."""
+    match = _LINK.search(link)
     if match is None:
         raise HydraError("the invitation is incomplete", expected="the whole link, including the part from #invite=")
     if int(match[1]) != campaign:

@@ -461,9 +461,7 @@ class Submitter:
         scores = await asyncio.to_thread(download_scores, self._host.ipfs, result.evidence_cid, timeout=None)
         entry = scores.of(submission)
         accepted, items = len(entry.accepted), len(entry.buckets)
-        why = scores.explain(entry)
-        text = f"{accepted} of {items} items accepted" + (f" ({why})" if why else "")
-        return Scored(text, accepted, items, entry.amount, entry.fault, submission=submission)
+        return Scored(scores.summarize(entry), accepted, items, entry.amount, entry.fault, submission=submission)
 
 
 async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:

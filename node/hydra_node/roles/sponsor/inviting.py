@@ -4,11 +4,11 @@ from collections.abc import Sequence
 
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Notice, Topic
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.schedule import has_closed
 
 _KEYS_PER_TRANSACTION = 100
 
@@ -42,15 +42,9 @@ def invite_once(client: ChainClient, campaign: int, addresses: Sequence[str], re
     client.history.refresh()
     known = {event.invitation for event in client.history.find(Invited, job_id=campaign)}
     missing = [each for each in addresses if each not in known]
-    if missing and _has_closed(client, campaign):
+    if missing and has_closed(client, campaign):
         report(Note(f"the campaign closed before these were invited: {', '.join(missing)}"))
         return
     for start in range(0, len(missing), _KEYS_PER_TRANSACTION):
         for each in invite(client, campaign, missing[start : start + _KEYS_PER_TRANSACTION], report):
             report(Note(f"invited {each.contributor} for up to {each.max_items:,} items"))
-
-
-def _has_closed(client: ChainClient, campaign: int) -> bool:
-    job = client.escrow.job(campaign)
-    is_overdue = chain_time(client.rpc) >= client.submissions.deadlines(campaign).commit_end
-    return is_overdue or bool(job.cancelled_at or job.ended_at)

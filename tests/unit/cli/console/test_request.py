@@ -7,6 +7,7 @@ import pytest
 
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.client.inputs.names import names_in
 from hydra_node.client.job_creation import job_key
 from tests.unit.cli.commands.test_help import COMMANDS
 
@@ -17,7 +18,8 @@ def key_of(*arguments: str) -> str:
     """Return the key of the request that `job create` makes of its arguments."""
     with patch.object(Client, "create_job") as create_job, CREATE.make_context("create", list(arguments)) as context:
         CREATE.invoke(context)
-    return job_key(create_job.call_args.args[0], HYDRA_TOKEN)
+    request = create_job.call_args.args[0]
+    return job_key(request, HYDRA_TOKEN, names_in(request.data))
 
 
 def key(data: Path, *options: str) -> str:
@@ -53,7 +55,9 @@ def test_python_finds_the_job_of_the_same_command(tmp_path: Path) -> None:
         columns=ReadOptions(drop=[]),
         payment=PaymentOptions(rate="0.10"),
     )
-    assert job_key(request, HYDRA_TOKEN) == key(tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--rate=0.1")
+    assert job_key(request, HYDRA_TOKEN, [str(tmp_path)]) == key(
+        tmp_path, "--reward=5.0 HYDRA", "--epochs=2.0", "--rate=0.1"
+    )
 
 
 def test_every_source_counts_but_the_test_set_does_not(tmp_path: Path) -> None:

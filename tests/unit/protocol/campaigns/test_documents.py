@@ -124,10 +124,13 @@ def test_non_report_document_is_rejected(document: object) -> None:
 
 
 def test_rejections_are_counted_by_reason() -> None:
-    entry = {**ENTRY, "buckets": bytes([9, 0, 0, 0]), "reasons": bytes([0, 2, 1, 2]), "fault": ""}
-    document = {"rule": "r", "reasons": ["", "not-finite", "near-duplicate"], "submissions": [entry]}
+    entry = {**ENTRY, "buckets": bytes([9, 9, 0, 0, 0]), "reasons": bytes([0, 1, 3, 2, 3]), "fault": ""}
+    document = {"rule": "r", "reasons": ["", "unchecked", "not-finite", "near-duplicate"], "submissions": [entry]}
     scores = Scores.read(document)
     assert scores.explain(scores.submissions[0]) == "2 near duplicate, 1 not finite"
+    assert scores.summarize(scores.submissions[0]) == (
+        "2 of 5 items accepted, including 1 that validators could not check (rejected: 2 near duplicate, 1 not finite)"
+    )
     entry["fault"] = "payload missing"
     faulty = Scores.read(document)
     assert faulty.explain(faulty.submissions[0]) == "payload missing"

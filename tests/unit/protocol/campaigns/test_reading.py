@@ -13,8 +13,9 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_node.protocol.campaigns.reading import infer_schema, read_items, table_cells
+from hydra_node.protocol.campaigns.reading import infer_schema, table_cells
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
+from tests.support.submissions import read_items
 
 TABLE = {"a.csv": "a,b,color,label\n1,20,red,cat\n3,,blue,dog\n"}
 TEXTS = {"a.csv": "text,label\nhello,cat\nbye,dog\n"}

@@ -7,6 +7,7 @@ from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.coverage import describe_groups
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
@@ -93,3 +94,18 @@ def test_sponsors_learn_that_photos_can_be_darkened(tmp_path, capsys, option, no
     schema, found = read(tmp_path, PHOTOS)
     note_wants(print, schema, parse_wants([option], schema), found)
     assert note in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(("option", "is_doubted"), [("label=retired", False), ("home=Preu", True)])
+def test_a_declared_class_is_no_spelling_mistake(tmp_path, capsys, option, is_doubted):
+    with open_table(write_files(tmp_path, TABLE), ReadOptions(), print) as table:
+        schema = ItemSchema(**infer_schema(table, wants=[option]))
+        note_wants(print, schema, parse_wants([option], schema), to_items(table, schema))
+    assert ("check the spelling" in capsys.readouterr().out) == is_doubted
+
+
+def test_the_row_of_a_wanted_class_shows_its_bonus(tmp_path):
+    schema, _ = read(tmp_path, PHOTOS)
+    wants = parse_wants(["class=a +30%", "class=a +10%", "class=b,brightness<9 +20%"], schema)
+    rows = describe_groups(schema, wants, [(0, 2, None, None), (1, 1, None, None)])
+    assert {row.group: row.extra_percent for row in rows} == {"a": 30, "b": 0}

@@ -17,8 +17,8 @@ from harness.campaign_trial import Trial, load_models
 from harness.lots import Corpus
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS, ItemSchema
-from hydra_node.protocol.campaigns.reading import read_items
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.campaign.local import LocalCampaign
@@ -26,6 +26,7 @@ from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import Submission, score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
+from tests.support.submissions import read_items
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 Row = dict[str, Any]
@@ -141,9 +142,8 @@ def test_one_rejection_does_not_void_the_smallest_lot(tables: Tables) -> None:
 def test_duplicates_in_the_reference_change_nothing(tables: Tables) -> None:
     reference, lot = patients(300, 1), patients(100, 2)
     assert tables.score(reference * 2, lot) == tables.score(reference, lot)
-    assert (
-        LocalCampaign.from_file(tables.write(reference * 2), ReadOptions(), print).assess()["advice"] == "large enough"
-    )
+    with open_table(tables.write(reference * 2), ReadOptions(), print) as table:
+        assert LocalCampaign.from_table(table).assess()["advice"] == "large enough"
 
 
 def test_the_declared_scale_of_pixels_changes_nothing() -> None:

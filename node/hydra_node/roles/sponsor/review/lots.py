@@ -11,7 +11,7 @@ from hydra_node.chain.addresses import parse_address
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.scores import UNCHECKED, ScoredSubmission, Standing
+from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
 from hydra_node.roles.sponsor.review.delivery import Delivery, lot_number
 from hydra_node.roles.sponsor.review.ledger import WHOLE_LOT, Decision, Ledger, Place
 
@@ -192,7 +192,6 @@ class Review:
         lot = lot_number(scored.id)
         contributor = parse_address(scored.contributor)
         counts = Counter(verdicts.states(scored))
-        rejections = replace(scored, reasons=bytes(code for code in scored.reasons if code != UNCHECKED))
         return Lot(
             number=lot,
             contributor=contributor,
@@ -202,7 +201,7 @@ class Review:
             dropped=counts[ItemState.DROPPED],
             rejected=counts[ItemState.REJECTED],
             unchecked=len(scored.unchecked),
-            reasons=self._delivery.scores.explain(rejections),
+            reasons=self._delivery.scores.explain(scored),
             is_dropped=verdicts.is_dropped(lot),
             was_invited=scored.standing is not Standing.STRANGER,
             invite_next=contributor in invitees,
