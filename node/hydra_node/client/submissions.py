@@ -29,6 +29,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Forgotten, Listener, Scored
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
@@ -206,6 +207,7 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
         yield f"you are invited for {invitation.room:,} more items, so your bonuses count while the reward lasts"
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
+        yield f"items of thin classes and further languages share at most {UNCHECKED_PERCENT}% of the reward"
     if admission.promised_items and not (invitation and invitation.paid_first):
         yield (
             f"up to {admission.promised_items:,} items are promised to invited contributors; "
