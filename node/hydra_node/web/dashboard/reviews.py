@@ -71,7 +71,7 @@ class ReviewDesk:
         review = Review(await asyncio.to_thread(self._authorize, request), self.ledger)
         try:
             change = msgspec.json.decode(await request.read(), type=_Change)
-        except msgspec.DecodeError as error:
+        except (msgspec.DecodeError, RecursionError) as error:
             raise HydraError(f"invalid decision: {error}") from None
         await asyncio.to_thread(_apply, review, change)
         return web.json_response({})

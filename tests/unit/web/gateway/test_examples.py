@@ -5,9 +5,10 @@ from pathlib import Path
 
 from hydra_node.datasets import items
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.web.gateway.examples import _read_and_discard
 
-SCHEMA = items.Schema("u1", (32, 32), 255, 2)
+SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(32, 32), scale=255, classes=2)
 
 
 async def test_a_reference_is_deleted_unless_the_node_had_it_before(tmp_path: Path) -> None:
@@ -18,6 +19,8 @@ async def test_a_reference_is_deleted_unless_the_node_had_it_before(tmp_path: Pa
     ):
         cid = await asyncio.to_thread(sponsor.ipfs.add, packed)
         for host in (sponsor, gateway):
-            found = await asyncio.to_thread(_read_and_discard, host.ipfs, host.store, str(cid), SCHEMA)
+            found = await asyncio.to_thread(
+                _read_and_discard, host.ipfs, host.store, str(cid), SCHEMA.canonical_bytes()
+            )
             assert [each.label for each in found] == [0, 1, 0]
         assert sponsor.store.has(cid) and not gateway.store.has(cid)
