@@ -50,7 +50,10 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
         contributor.send_signal(signal.SIGINT)
         assert contributor.wait(15) == 130
         assert until(contributor.stdout, "interrupted")[-1] == {**due, "event": "interrupted", "message": ANY}
-        assert contributor.stderr is not None and contributor.stderr.read() == f"read 50 row(s) from {data}\n"
+        assert contributor.stderr is not None
+        first, *_, last = contributor.stderr.read().splitlines()
+        assert first == f"read 50 row(s) from {data}"
+        assert last.startswith("the pay is expected"), "the interruption prints no error"
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [(item["state"], item["reveal_until_at"]) for item in listed] == [("committed", due["reveal_until_at"])]
     with started(home, *command) as contributor:

@@ -130,7 +130,8 @@ class LabelChecker:
         is_caught = (verdicts == LabelVerdict.REJECTED).sum() > max(_CAUGHT * judged.sum(), _CAUGHT * len(rows) / 2, 1)
         is_distrusted = bool(is_caught and is_self_supported.mean() < _CONSISTENT)
         if is_distrusted:
-            verdicts[judged & (together.rank > 0)] = LabelVerdict.REJECTED
+            # An invited label has had the say of its own submission, which is a fair test for a thin one too.
+            verdicts[(judged | is_invited) & (together.rank > 0)] = LabelVerdict.REJECTED
         return verdicts, is_distrusted
 
     def _verdicts(self, labels: Integers, alone: Opinion, together: Opinion) -> Integers:
