@@ -60,6 +60,6 @@ def _load(file: Path, kind: type[T]) -> T | None:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)
     except FileNotFoundError:
         return None
-    except (OSError, msgspec.DecodeError) as error:  # an export must not fail because of an evaluation
+    except (OSError, msgspec.DecodeError, RecursionError) as error:  # an export must not fail because of an evaluation
         _log.warning("ignoring %s: %s", file, error)
         return None
