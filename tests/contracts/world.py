@@ -63,7 +63,8 @@ class World:
         for validator in self.validators:
             self.send("stake, mature", validator, self.stakes.mature, validator)
             self.send("stake, renew", validator, self.stakes.renew)
-        wait_until(now() + 1)
+            # Stakes that mature in the same second share a checkpoint, so the gas would depend on this machine's speed.
+            wait_until(now() + 2)
 
     def send(self, action, sender, function, *arguments):
         tx = function(*arguments, {"from": sender})
