@@ -28,6 +28,7 @@ class NoChain:
 
 
 def new_dashboard() -> server.Dashboard:
+    # NoChain has only what the server reads of a watcher, so it is not of that type.
     return server.Dashboard(NoChain(), MagicMock(), MagicMock(), MagicMock(), SECRET)  # type: ignore[arg-type]
 
 
