@@ -33,14 +33,15 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     rows = np.random.default_rng(1).integers(256, size=(schema.classes, 4), dtype="u1")
     reference = [Item(row.tobytes(), label) for label, row in enumerate(rows)]
     encoder = fit_encoder(schema, Models(), reference, 0)
-    scorer, lot = (
-        Scorer.fit(reference, encoder, Abstention.of(encoder.schema, reference), 0),
-        [Item(item.features[::-1], item.label) for item in reference[:12]],
-    )
-    started = time.thread_time()
-    scorer.score(lot, encoder.encode(lot), is_invited=False)
-    needed = time.thread_time() - started
-    assert Capacity(schema, 600, 4096, 12).window > 4096 * needed
+    scorer = Scorer.fit(reference, encoder, Abstention.of(encoder.schema, reference), 0)
+    seconds = []
+    for start in range(0, 48, 12):
+        lot = [Item(item.features[::-1], item.label) for item in reference[start : start + 12]]
+        started = time.thread_time()
+        scorer.score(lot, encoder.encode(lot), is_invited=False)
+        seconds.append(time.thread_time() - started)
+    first, *later = seconds  # the first lot also pays for what a process loads only once
+    assert Capacity(schema, 600, 4096, 12).window > first + 4095 * np.median(later)
 
 
 def test_a_contributor_cannot_overrun_the_window_with_long_texts() -> None:
