@@ -1,6 +1,7 @@
 """Lies about a job's steps and results, against real validators and trainers.
 
 `close_accounts` checks I1, I2, I3 at a rate of 1, and I6 for every job; `outcome` checks that no attack pays.
+The numbers are those of docs/protocol.md#invariants.
 """
 
 import asyncio

@@ -4,7 +4,7 @@ pragma solidity 0.8.28;
 import {Handler} from "./Handler.sol";
 import {vm} from "./Vm.sol";
 
-/// @notice I1, I4 and I6 of docs/protocol.md, solvency and allocations. `Handler` defines them.
+/// @notice I1, I4 and I6 of docs/protocol.md#invariants, solvency and allocations. `Handler` checks them.
 contract InvariantsTest {
     struct FuzzSelector {
         address addr;
