@@ -65,9 +65,9 @@ if TYPE_CHECKING:
     from hydra_node.roles.sponsor.networks import classify as classify
     from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
     from hydra_node.roles.sponsor.outcome.results import Outcome as Outcome
-    from hydra_node.roles.sponsor.review.lots import Lot as Lot
-    from hydra_node.roles.sponsor.review.lots import LotItem as LotItem
-    from hydra_node.roles.sponsor.review.lots import Review as Review
+    from hydra_node.roles.sponsor.review.submissions import Review as Review
+    from hydra_node.roles.sponsor.review.submissions import ReviewedItem as ReviewedItem
+    from hydra_node.roles.sponsor.review.submissions import ReviewedSubmission as ReviewedSubmission
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
@@ -99,14 +99,14 @@ _MODULES = {
     "JobRequest": "client.requests",
     "JobStatus": "client.jobs",
     "Limits": "client.volunteer.limits",
-    "Lot": "roles.sponsor.review.lots",
-    "LotItem": "roles.sponsor.review.lots",
+    "ReviewedSubmission": "roles.sponsor.review.submissions",
+    "ReviewedItem": "roles.sponsor.review.submissions",
     "NodeStatus": "client.background",
     "Operation": "client.operation",
     "Outcome": "roles.sponsor.outcome.results",
     "PaymentOptions": "client.quote",
     "ReadOptions": "datasets.readers",
-    "Review": "roles.sponsor.review.lots",
+    "Review": "roles.sponsor.review.submissions",
     "SgdSpec": "compute.spec",
     "Storage": "client.storage",
     "Submission": "client.submissions",

@@ -51,7 +51,7 @@ class Accounts:
 
 
 async def close_accounts(job: AuditedJob, *attackers: str, is_cut_short: bool = False) -> Accounts:
-    """Wait for the end of a job, let everyone claim, and check the invariants of docs/explanation/audit.md.
+    """Wait for the end of a job, let everyone claim, and check docs/protocol.md#invariants.
 
     Args:
         job: The job.

@@ -1,4 +1,7 @@
-"""Attacks by a swarm's majority that prove no lie, against real trainers and validators. They cost only time."""
+"""Attacks by a swarm's majority that prove no lie, against real trainers and validators. They cost only time.
+
+The assertions cite docs/protocol.md#invariants by number.
+"""
 
 import asyncio
 import shutil

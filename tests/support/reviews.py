@@ -32,15 +32,17 @@ def write_rows(path: Path, rows: Sequence[Mapping[str, Any]]) -> Path:
     return path
 
 
-def deliver(source: Path, *lots: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False) -> Delivery:
-    """Deal the items of `source` to `lots`, which mark each one as accepted (.), unchecked (?) or rejected (x)."""
+def deliver(
+    source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False
+) -> Delivery:
+    """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x)."""
     with open_table(source, ReadOptions(), lambda _: None) as table:
         schema = ItemSchema.from_dict(infer_schema(table))
         remaining = iter(to_items(table, schema))
     folder = source.parent / "node"
     store = BlockStore(folder / "store")
     entries, scored = [], []
-    for number, marks in enumerate(lots, 1):
+    for number, marks in enumerate(submissions, 1):
         own = [next(remaining) for _ in marks]
         accepted = tuple(index for index, mark in enumerate(marks) if mark != "x")
         keys = sealing.Keys.new()

@@ -27,7 +27,7 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.roles.contributor.admission import key_of, new_link
 from hydra_node.roles.sponsor import inviting
 from hydra_node.roles.sponsor.funding import Sponsor
-from hydra_node.roles.sponsor.review.lots import Review
+from hydra_node.roles.sponsor.review.submissions import Review
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -30,7 +30,7 @@ REQUESTS = [
     ("The machine at the station kept my card.", "card"),
 ]
 HOSTILE = "<img src=x onerror=alert(1)> \u202eZ" + "\u0301" * 80 + " and so on" * 210 + " the end"
-LOTS = ("...?...x.", "." * 27, "xxxx")
+SUBMISSIONS = ("...?...x.", "." * 27, "xxxx")
 
 
 def sources(folder: Path) -> list[Path]:
@@ -51,7 +51,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     ledger = Ledger(folder / "ledger")
-    deliveries = [deliver(each, *LOTS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
+    deliveries = [deliver(each, *SUBMISSIONS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
     for delivery in deliveries:
         ledger.add_delivery(delivery)
     ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
@@ -85,7 +85,7 @@ def check_looks(page: Page, name: str) -> None:
 
 
 def test_decisions_outlast_the_page(page: Page) -> None:
-    visit(page, "1?lot=1")
+    visit(page, "1?submission=1")
     flagged, spam = (page.locator(".items li").nth(index) for index in (1, 4))
     spam.get_by_role("button", name="Drop").click()
     expect(spam).to_contain_text("dropped")
@@ -97,27 +97,27 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     page.get_by_role("button", name="Invite next time").click()
     page.get_by_text("will be invited").wait_for()
 
-    page.get_by_role("link", name="All lots").click()
-    page.locator("tr", has_text="Lot 2").get_by_role("button", name="Drop lot").click()
-    page.get_by_role("button", name="Restore lot").wait_for()
+    page.get_by_role("link", name="All submissions").click()
+    page.locator("tr", has_text="No. 2").get_by_role("button", name="Drop all").click()
+    page.get_by_role("button", name="Undo drop").wait_for()
     visit(page, "1")
     expect(page.locator("#review .value")).to_have_text(["6", "1", "28", "5"])
-    expect(page.locator("tr", has_text="Lot 1")).to_contain_text("will be invited")
-    check_looks(page, "lots")
+    expect(page.locator("tr", has_text="No. 1")).to_contain_text("will be invited")
+    check_looks(page, "submissions")
 
 
 def test_a_hostile_message_is_shown_in_full_as_text(page: Page) -> None:
-    visit(page, "2?lot=1")
+    visit(page, "2?submission=1")
     assert page.locator(".content").nth(1).text_content() == HOSTILE.replace("\u202e", "<U+202E>")
     expect(page.get_by_text("35 items have not been checked")).to_be_visible()
     check_looks(page, "conversations")
 
 
 def test_rows_and_photos_come_in_pages(page: Page) -> None:
-    visit(page, "3?lot=2")
+    visit(page, "3?submission=2")
     page.get_by_role("link", name="Next").click()
     expect(page.locator(".items li")).to_contain_text(["53.5", "54.5", "55.5"])
     check_looks(page, "rows")
-    visit(page, "4?lot=1")
+    visit(page, "4?submission=1")
     expect(page.locator(".items img").first).to_have_js_property("naturalWidth", 32)
     check_looks(page, "photos")

@@ -46,8 +46,8 @@ def restore_on_the_dashboard(config: Config, item: int) -> None:
         http.headers.update({"Origin": origin, KEY_HEADER: started.review_url.partition("#key=")[2]})
         http.get(started.url)
         assert http.get(f"{origin}/jobs/1").json()["page"]["can_review"]
-        assert HATEFUL in http.get(f"{origin}/jobs/1/review?lot=1&state=flagged").text
-        assert http.post(f"{origin}/jobs/1/review", json={"action": "restore", "lot": 1, "items": [item]}).ok
+        assert HATEFUL in http.get(f"{origin}/jobs/1/review?submission=1&state=flagged").text
+        assert http.post(f"{origin}/jobs/1/review", json={"action": "restore", "submission": 1, "items": [item]}).ok
 
 
 def review_and_invite(config: Config, request: CampaignRequest) -> None:
@@ -57,22 +57,24 @@ def review_and_invite(config: Config, request: CampaignRequest) -> None:
     sponsor = Client(config, on_event=told.append)
     campaign = sponsor.campaign(1)
     review = campaign.review()
-    (lot,) = review.lots()
-    assert lot.kept > 0 and lot.flagged > 1
+    (submission,) = review.submissions()
+    assert submission.kept > 0 and submission.flagged > 1
 
     review.drop(1)
     with pytest.raises(HydraError, match=r"(?s)all items.*campaign review 1"):
         campaign.wait()
     review.restore(1)
     restore_on_the_dashboard(config, review.items(1, state="flagged")[0].index)
-    assert campaign.export(config.home / "bought.parquet") == REFERENCE_ITEMS + lot.kept + 1
-    assert any(f"{lot.flagged - 1} flagged as hate speech" in str(event) for event in told)
+    assert campaign.export(config.home / "bought.parquet") == REFERENCE_ITEMS + submission.kept + 1
+    assert any(f"{submission.flagged - 1} flagged as hate speech" in str(event) for event in told)
 
     review.invite(1)
     assert sponsor.create_campaign(request).number == 1
     assert sponsor.create_campaign(replace(request, request_id="next")).number == 2
-    assert f"marked in a review: {lot.contributor}" in "\n".join(map(str, told)).partition("campaign 2 is open")[0]
-    assert not review.lots()[0].invite_next
+    assert (
+        f"marked in a review: {submission.contributor}" in "\n".join(map(str, told)).partition("campaign 2 is open")[0]
+    )
+    assert not review.submissions()[0].invite_next
 
 
 async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -96,7 +98,7 @@ async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.
         await world.validator("validator", str(host.address)).wait_for("staked")
         await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
         submitter = Submitter(host, client, SecretStore(world.folder / "secrets"), 1, quiet)
-        prepared = prepare(await submitter.policy(), write_texts(world.folder / "lot.jsonl", 40), "CC0-1.0")
+        prepared = prepare(await submitter.policy(), write_texts(world.folder / "submission.jsonl", 40), "CC0-1.0")
         await submitter.outcome(await submitter.contribute(prepared, wait=False))
         with pytest.raises(HydraError, match="only its sponsor"):
             await asyncio.to_thread(Client(config_of("contributor")).campaign(1).review)

@@ -27,9 +27,9 @@ MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
 FEE_ITEMS, TABLE_FEE_ITEMS = 4, 7
-"""A stranger's submission burns the price of this many items, so that splitting a lot among wallets does not pay.
+"""A stranger's submission burns the price of this many items, so that splitting one among wallets does not pay.
 
-A small lot of junk can pass by luck, and most easily in a table, whose labels are the hardest to predict.
+A small submission of junk can pass by luck, and most easily in a table, whose labels are the hardest to predict.
 """
 
 

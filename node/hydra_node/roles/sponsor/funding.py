@@ -49,8 +49,8 @@ from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
 from hydra_node.roles.sponsor.progress import JobProgress
 from hydra_node.roles.sponsor.review.delivery import Delivery
 from hydra_node.roles.sponsor.review.ledger import Ledger
-from hydra_node.roles.sponsor.review.lots import apply_review
 from hydra_node.roles.sponsor.review.screening import Screening
+from hydra_node.roles.sponsor.review.submissions import apply_review
 
 KEY_TIMEOUT = 120.0
 """Timeout for fetching the keys of one sealed submission."""
@@ -203,7 +203,7 @@ class Sponsor:
         return delivery, ledger
 
     async def _store_accepted(self, campaign: int, result: Result) -> Cid:
-        """Pin the manifest of all accepted items, so that a lot can be restored after validators have deleted it."""
+        """Pin the manifest of all accepted items, so that they can be restored after validators have deleted them."""
         report = Cid.parse(result.evidence_cid)
         document = await asyncio.to_thread(self.host.ipfs.get_node, report)
         RewardTree.from_document(campaign, document, result.root)

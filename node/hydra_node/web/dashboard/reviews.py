@@ -21,8 +21,8 @@ from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.review import display
 from hydra_node.roles.sponsor.review.delivery import Delivery
 from hydra_node.roles.sponsor.review.ledger import Ledger, Screen
-from hydra_node.roles.sponsor.review.lots import PAGE_ITEMS, ItemState, Lot, LotItem, Review
 from hydra_node.roles.sponsor.review.screening import LIMITS, unscreened
+from hydra_node.roles.sponsor.review.submissions import PAGE_ITEMS, ItemState, Review, ReviewedItem, ReviewedSubmission
 
 KEY_HEADER = "X-Review-Key"
 
@@ -36,12 +36,12 @@ class _Action(StrEnum):
 
 class _Change(msgspec.Struct, forbid_unknown_fields=True):
     action: _Action
-    lot: int
+    submission: int
     items: list[int] | None = None
 
 
 class _Selection(msgspec.Struct, forbid_unknown_fields=True):
-    lot: int | None = None
+    submission: int | None = None
     state: ItemState | None = None
     start: Annotated[int, msgspec.Meta(ge=0)] = 0
 
@@ -96,10 +96,10 @@ class ReviewDesk:
     def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
         review = Review(delivery, self.ledger)
         items = []
-        if selection.lot is not None:
-            items = review.items(selection.lot, state=selection.state, start=selection.start)
+        if selection.submission is not None:
+            items = review.items(selection.submission, state=selection.state, start=selection.start)
         return {
-            "lots": [_lot(each) for each in review.lots()],
+            "submissions": [_submission(each) for each in review.submissions()],
             "items": [_item(each) for each in items],
             "page_size": PAGE_ITEMS,
             "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
@@ -110,20 +110,20 @@ class ReviewDesk:
 def _apply(review: Review, change: _Change) -> None:
     match change.action:
         case _Action.DROP:
-            review.drop(change.lot, change.items)
+            review.drop(change.submission, change.items)
         case _Action.RESTORE:
-            review.restore(change.lot, change.items)
+            review.restore(change.submission, change.items)
         case _Action.INVITE:
-            review.invite(change.lot)
+            review.invite(change.submission)
         case _Action.UNINVITE:
-            review.uninvite(change.lot)
+            review.uninvite(change.submission)
 
 
-def _lot(lot: Lot) -> dict[str, Any]:
-    return asdict(lot) | {"paid_wei": str(lot.paid_wei), "reasons": display.visible(lot.reasons)}
+def _submission(submission: ReviewedSubmission) -> dict[str, Any]:
+    return asdict(submission) | {"paid_wei": str(submission.paid_wei), "reasons": display.visible(submission.reasons)}
 
 
-def _item(item: LotItem) -> dict[str, Any]:
+def _item(item: ReviewedItem) -> dict[str, Any]:
     return {
         "index": item.index,
         "state": item.state,

@@ -36,7 +36,7 @@ async def test_who_can_see_sealed_data_and_drop_it(tmp_path: Path, case: str) ->
         cookies = aiohttp.CookieJar(unsafe=True)  # the default jar ignores cookies from IP addresses
         async with aiohttp.ClientSession(url, headers={"Origin": url}, cookie_jar=cookies) as http:
             await (await http.get("/login?secret=secret")).read()
-            shown = await (await http.get("/jobs/1/review?lot=1", headers=headers)).text()
-            async with http.post("/jobs/1/review", json={"action": "drop", "lot": 1}, headers=headers) as answer:
+            shown = await (await http.get("/jobs/1/review?submission=1", headers=headers)).text()
+            async with http.post("/jobs/1/review", json={"action": "drop", "submission": 1}, headers=headers) as answer:
                 assert answer.status == status
     assert ("a sealed text" in shown) == bool(ledger.decisions(1)) == (status == 200)

@@ -17,11 +17,11 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.review import display
-from hydra_node.roles.sponsor.review.delivery import Delivery, lot_number
+from hydra_node.roles.sponsor.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.review.ledger import Ledger
-from hydra_node.roles.sponsor.review.lots import Review, apply_review
 from hydra_node.roles.sponsor.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.review.screening import NO_MODEL, Screening
+from hydra_node.roles.sponsor.review.submissions import Review, apply_review
 from hydra_node.system import filesystem
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, write_rows
@@ -51,7 +51,7 @@ async def screen(delivery: Delivery, ledger: Ledger, model: str) -> str:
 
 def kept(delivery: Delivery, ledger: Ledger) -> dict[int, tuple[int, ...]]:
     manifest, _ = apply_review(delivery, ledger)
-    return {lot_number(entry.submission): entry.accepted for entry in manifest.entries}
+    return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
 
 
 async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, ledger: Ledger, model: str) -> None:
@@ -61,7 +61,7 @@ async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, led
     review = Review(delivery, ledger)
     review.drop(1)
     assert kept(delivery, ledger) == {2: (0, 1)}
-    with pytest.raises(HydraError, match="restore the lot first"):
+    with pytest.raises(HydraError, match="restore the submission first"):
         review.restore(1, [1])
     review.restore(1)
     assert kept(delivery, ledger) == {1: (0,), 2: (0, 1)}
@@ -70,8 +70,9 @@ async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, led
     review.drop(2, [])
     assert kept(delivery, ledger) == {1: (0, 1), 2: (1,)}
     assert kept(replace(delivery, campaign=2), ledger) == {1: (0, 1, 2), 2: (0, 1)}
-    lot = review.lots()[0]
-    assert (lot.kept, lot.flagged, lot.rejected, lot.unchecked, lot.reasons) == (2, 1, 1, 1, "1 near duplicate")
+    submission = review.submissions()[0]
+    assert (submission.kept, submission.flagged, submission.rejected, submission.unchecked) == (2, 1, 1, 1)
+    assert submission.reasons == "1 near duplicate"
 
 
 @pytest.mark.slow
@@ -80,7 +81,7 @@ def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: Ledger) ->
     ledger.add_delivery(delivery)
     script = """
 import pathlib, psutil, sys
-from hydra_node.roles.sponsor.review.lots import Ledger, Review
+from hydra_node.roles.sponsor.review.submissions import Ledger, Review
 ledger = Ledger(pathlib.Path(sys.argv[1]))
 Review(ledger.delivery(1), ledger).drop(1)
 psutil.Process().kill()
@@ -186,10 +187,10 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
     await screen(delivery, ledger, model)
     monkeypatch.setattr(command, "open_client", open_client := MagicMock())
     open_client().campaign().review.return_value = Review(delivery, ledger)
-    shown = run("--lot 1")
+    shown = run("--submission 1")
     assert "<U+001B>[2J" in shown and "hate speech" in shown and HATEFUL not in shown
-    assert HATEFUL in run("--lot 1 --state flagged")
+    assert HATEFUL in run("--submission 1 --state flagged")
     with pytest.raises(HydraError, match="name items with --item"):
-        run("--lot 1 --state flagged --drop")
-    assert "will be invited" in run("--lot 1 --item 2 --restore --invite")
+        run("--submission 1 --state flagged --drop")
+    assert "will be invited" in run("--submission 1 --item 2 --restore --invite")
     assert kept(delivery, ledger)[1] == (0, 2)

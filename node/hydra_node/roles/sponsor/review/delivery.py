@@ -22,9 +22,9 @@ from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.scores import Scores
 
 
-def lot_number(submission: int) -> int:
+def submission_number(submission_id: int) -> int:
     """Return a submission's place in its campaign, from 1. The upper bits of its ID name the campaign."""
-    return submission % 2**32
+    return submission_id % 2**32
 
 
 @dataclass(frozen=True)
@@ -51,8 +51,8 @@ class Delivery:
 
     @cached_property
     def entries(self) -> dict[int, ManifestEntry]:
-        """The lots that have accepted items, by number."""
-        return {lot_number(entry.submission): entry for entry in self.manifest.entries}
+        """The submissions that have accepted items, by number."""
+        return {submission_number(entry.submission): entry for entry in self.manifest.entries}
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
@@ -62,9 +62,9 @@ class Delivery:
     def has_texts(self) -> bool:
         return any(column.kind in ("text", "messages") for column in self.columns)
 
-    def read(self, lot: int) -> dict[int, Item]:
-        """Return a lot's items by index. Rejected ones are missing if it is sealed, or if nothing was accepted."""
-        entry = self.entries.get(lot)
+    def read(self, submission: int) -> dict[int, Item]:
+        """Return a submission's items by index. Rejected ones are missing if it is sealed or wholly rejected."""
+        entry = self.entries.get(submission)
         if entry is None:
             return {}
         payload = self._file(entry.payload)
@@ -73,7 +73,7 @@ class Delivery:
             return dict(enumerate(items.unpack(payload, schema=schema, check_items=False).items))
         keys = KeyRing(SecretStore(Path(self.folder, KEYS_FOLDER))).get_keys(entry.payload)
         if keys is None:
-            raise self._missing(f"the keys of lot {lot}, which its contributor may have revoked")
+            raise self._missing(f"the keys of submission {submission}, which its contributor may have revoked")
         opened = sealing.unpack(payload, schema=schema).open(keys, entry.accepted)
         return dict(zip(entry.accepted, opened, strict=True))
 

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row
-from hydra_node.roles.sponsor.review.lots import ItemState, LotItem
+from hydra_node.roles.sponsor.review.submissions import ItemState, ReviewedItem
 
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
 _HARMLESS = "\n\t\u200c\u200d"  # Persian, Indic scripts and emoji need the two joiners
@@ -26,7 +26,7 @@ class Cell:
     png: bytes = b""
 
 
-def is_sensitive(item: LotItem) -> bool:
+def is_sensitive(item: ReviewedItem) -> bool:
     """Return whether to show an item only on request: it is flagged, or was rejected, so that no check read it."""
     return bool(item.flags) or item.state is ItemState.REJECTED
 

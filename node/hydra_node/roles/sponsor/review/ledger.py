@@ -16,13 +16,15 @@ from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.review.delivery import Delivery
 from hydra_node.system.filesystem import private_directory
 
-WHOLE_LOT = -1
-"""The index under which a decision about a whole lot is kept."""
+WHOLE_SUBMISSION = -1
+"""The index under which a decision about a whole submission is kept."""
 _SCHEMA = """
 PRAGMA synchronous = FULL;
 CREATE TABLE IF NOT EXISTS deliveries (campaign PRIMARY KEY, sponsor, folder, manifest_cid, scores_cid);
-CREATE TABLE IF NOT EXISTS findings (campaign, screen, lot, item, flags, PRIMARY KEY (campaign, screen, lot, item));
-CREATE TABLE IF NOT EXISTS decisions (campaign, lot, item, decision, PRIMARY KEY (campaign, lot, item));
+CREATE TABLE IF NOT EXISTS findings (
+    campaign, screen, submission, item, flags, PRIMARY KEY (campaign, screen, submission, item)
+);
+CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
 CREATE TABLE IF NOT EXISTS invitees (sponsor, contributor, request, PRIMARY KEY (sponsor, contributor));
 """
 
@@ -35,7 +37,7 @@ class Screen(StrEnum):
 
 
 class Decision(StrEnum):
-    """What the sponsor has done with a lot or an item."""
+    """What the sponsor has done with a submission or an item."""
 
     DROP = auto()
     RESTORE = auto()
@@ -44,7 +46,7 @@ class Decision(StrEnum):
 class Place(NamedTuple):
     """Where an item is in its campaign."""
 
-    lot: int
+    submission: int
     item: int
 
 
@@ -75,15 +77,15 @@ class Ledger:
         self._write("REPLACE INTO findings VALUES (?, ?, ?, ?, ?)", rows)
 
     def screened(self, campaign: int, screen: Screen) -> set[Place]:
-        rows = self._read("SELECT lot, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
+        rows = self._read("SELECT submission, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
         return {Place(*row) for row in rows}
 
     def flags(self, campaign: int) -> dict[Place, tuple[str, ...]]:
         """Return the flags of the items that have any."""
-        query = "SELECT lot, item, flags FROM findings WHERE campaign = ? AND flags != '' ORDER BY screen"
+        query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND flags != '' ORDER BY screen"
         found: dict[Place, tuple[str, ...]] = defaultdict(tuple)
-        for lot, item, flags in self._read(query, campaign):
-            found[Place(lot, item)] += tuple(flags.split(","))
+        for submission, item, flags in self._read(query, campaign):
+            found[Place(submission, item)] += tuple(flags.split(","))
         return dict(found)
 
     # Decisions
@@ -92,8 +94,8 @@ class Ledger:
         self._write("REPLACE INTO decisions VALUES (?, ?, ?, ?)", [(campaign, *place, decision) for place in places])
 
     def decisions(self, campaign: int) -> dict[Place, Decision]:
-        rows = self._read("SELECT lot, item, decision FROM decisions WHERE campaign = ?", campaign)
-        return {Place(lot, item): Decision(decision) for lot, item, decision in rows}
+        rows = self._read("SELECT submission, item, decision FROM decisions WHERE campaign = ?", campaign)
+        return {Place(submission, item): Decision(decision) for submission, item, decision in rows}
 
     # Contributors to invite to a sponsor's next campaign
 

@@ -37,7 +37,7 @@ def unscreened(delivery: Delivery, ledger: Ledger, screen: Screen) -> list[Place
     applies = delivery.has_texts or (has_names and screen is Screen.PERSONAL_DATA)
     if not applies:
         return []
-    accepted = {Place(lot, index) for lot, entry in delivery.entries.items() for index in entry.accepted}
+    accepted = {Place(submission, index) for submission, entry in delivery.entries.items() for index in entry.accepted}
     return sorted(accepted - ledger.screened(delivery.campaign, screen))
 
 
@@ -73,12 +73,12 @@ class Screening:
         left = len(pending)
         self._show_progress(screen, left)
         check = await asyncio.to_thread(load)
-        by_lot = defaultdict(list)
+        by_submission = defaultdict(list)
         for place in pending:
-            by_lot[place.lot].append(place)
+            by_submission[place.submission].append(place)
         size = _ITEMS_AT_ONCE[screen]
-        for lot, places in by_lot.items():
-            items = await asyncio.to_thread(self.delivery.read, lot)
+        for submission, places in by_submission.items():
+            items = await asyncio.to_thread(self.delivery.read, submission)
             for start in range(0, len(places), size):
                 self._show_progress(screen, left)
                 batch = {place: items[place.item] for place in places[start : start + size]}

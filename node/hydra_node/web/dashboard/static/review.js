@@ -1,4 +1,4 @@
-// The sponsor's review of a campaign: its lots at #review/N, and one lot's items at #review/N?lot=L.
+// The sponsor's review of a campaign: its submissions at #review/N, and the items of one at #review/N?submission=S.
 
 import { facts, h, nothing, show, table, tile } from "./dom.js";
 import { account, count } from "./format.js";
@@ -16,7 +16,7 @@ export function takeKey() {
 }
 
 const sum = (numbers) => numbers.reduce((total, each) => total + each, 0);
-const sizeOf = (lot) => sum(Object.keys(STATES).map((state) => lot[state]));
+const sizeOf = (submission) => sum(Object.keys(STATES).map((state) => submission[state]));
 const tag = (text, kind = "") => h("span", { class: `tag ${kind}` }, text);
 const contributor = ({ contributor: address }) => account(`${address.slice(0, 6)}…${address.slice(-4)}`, address);
 
@@ -41,7 +41,7 @@ function layout(items) {
   return cells.some((each) => each.text.length > LONG_TEXT_CHARACTERS) ? "long" : "";
 }
 
-/** One view of a review, which lasts until `signal` is aborted. `query` selects the lot, the state and the page. */
+/** One view of a review, which lasts until `signal` is aborted. `query` selects the submission, state and page. */
 export class ReviewPage {
   #campaign;
   #query;
@@ -72,7 +72,11 @@ export class ReviewPage {
       if (change) await this.#request({ method: "POST", body: JSON.stringify(change) });
       const page = await this.#request({ signal: this.#signal });
       show("review-error");
-      show("review-body", this.#warning(page), this.#query.has("lot") ? this.#lot(page) : this.#lots(page));
+      show(
+        "review-body",
+        this.#warning(page),
+        this.#query.has("submission") ? this.#submission(page) : this.#submissions(page),
+      );
     } catch (error) {
       if (error.name === "AbortError") return;
       show("review-error", h("p", { class: "panel bad" }, error.message));
@@ -102,15 +106,16 @@ export class ReviewPage {
     return h("p", { class: "panel bad" }, text, command);
   }
 
-  #lots({ lots, limits, page_size: pageSize }) {
-    const total = (state) => count(sum(lots.map((lot) => lot[state])));
-    const items = (state) => (lot) => (lot[state] ? this.#link(count(lot[state]), { lot: lot.number, state }) : "–");
+  #submissions({ submissions, limits, page_size: pageSize }) {
+    const total = (state) => count(sum(submissions.map((submission) => submission[state])));
+    const items = (state) => (submission) =>
+      submission[state] ? this.#link(count(submission[state]), { submission: submission.number, state }) : "–";
     const columns = [
-      ["Lot", (lot) => this.#link(`Lot ${lot.number}`, { lot: lot.number })],
+      ["Submission", (submission) => this.#link(`No. ${submission.number}`, { submission: submission.number })],
       ["From", contributor],
       ...Object.entries(STATES).map(([state, title]) => [title, items(state), "number"]),
-      ["Notes", (lot) => this.#notes(lot)],
-      ["Decision", (lot) => this.#lotButtons(lot)],
+      ["Notes", (submission) => this.#notes(submission)],
+      ["Decision", (submission) => this.#submissionButtons(submission)],
     ];
     return [
       h(
@@ -121,69 +126,76 @@ export class ReviewPage {
         tile(STATES.dropped, total("dropped"), "by you"),
         tile(STATES.rejected, total("rejected"), "by the validators, and unpaid"),
       ),
-      h("div", { class: "panel" }, table("Lots", columns, lots.slice(this.#start, this.#start + pageSize))),
-      this.#pager(lots.length, pageSize),
+      h(
+        "div",
+        { class: "panel" },
+        table("Submissions", columns, submissions.slice(this.#start, this.#start + pageSize)),
+      ),
+      this.#pager(submissions.length, pageSize),
       nothing("Unchecked items were accepted although validators could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
   }
 
-  #notes(lot) {
+  #notes(submission) {
     return h(
       "div",
       { class: "row" },
-      lot.was_invited && tag("invited", "good"),
-      lot.invite_next && tag("will be invited", "good"),
-      lot.unchecked > 0 && tag(`${count(lot.unchecked)} unchecked`),
-      lot.reasons !== "" && h("span", { class: "quiet" }, lot.reasons),
+      submission.was_invited && tag("invited", "good"),
+      submission.invite_next && tag("will be invited", "good"),
+      submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
+      submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );
   }
 
-  #lotButtons(lot) {
-    const { number } = lot;
-    const [keepText, keep] = lot.is_dropped ? ["Restore lot", "restore"] : ["Drop lot", "drop"];
-    const [inviteText, invite] = lot.invite_next ? ["Do not invite", "uninvite"] : ["Invite next time", "invite"];
+  #submissionButtons(submission) {
+    const { number } = submission;
+    const [keepText, keep] = submission.is_dropped ? ["Undo drop", "restore"] : ["Drop all", "drop"];
+    const [inviteText, invite] = submission.invite_next
+      ? ["Do not invite", "uninvite"]
+      : ["Invite next time", "invite"];
     return h(
       "div",
       { class: "row" },
-      this.#button(`invite-${number}`, inviteText, { action: invite, lot: number }),
-      lot.rejected < sizeOf(lot) && this.#button(`lot-${number}`, keepText, { action: keep, lot: number }),
+      this.#button(`invite-${number}`, inviteText, { action: invite, submission: number }),
+      submission.rejected < sizeOf(submission) &&
+        this.#button(`submission-${number}`, keepText, { action: keep, submission: number }),
     );
   }
 
-  #lot({ lots, items, page_size: pageSize }) {
-    const lot = lots.find((each) => each.number === Number(this.#query.get("lot")));
+  #submission({ submissions, items, page_size: pageSize }) {
+    const submission = submissions.find((each) => each.number === Number(this.#query.get("submission")));
     const state = this.#query.get("state");
-    const title = h("h2", {}, this.#link("All lots", {}), ` › Lot ${lot.number}`);
-    const cards = items.map((item) => this.#item(lot, item));
+    const title = h("h2", {}, this.#link("All submissions", {}), ` › Submission ${submission.number}`);
+    const cards = items.map((item) => this.#item(submission, item));
     return [
       h(
         "div",
         { class: "panel" },
-        h("div", { class: "row spread" }, title, this.#lotButtons(lot)),
-        facts(["from", h("code", {}, lot.contributor)]),
-        this.#notes(lot),
+        h("div", { class: "row spread" }, title, this.#submissionButtons(submission)),
+        facts(["from", h("code", {}, submission.contributor)]),
+        this.#notes(submission),
       ),
-      this.#filters(lot, state),
+      this.#filters(submission, state),
       cards.length > 0 ? h("ul", { class: `items ${layout(items)}` }, cards) : nothing("No items here."),
-      this.#pager(state ? lot[state] : sizeOf(lot), pageSize),
+      this.#pager(state ? submission[state] : sizeOf(submission), pageSize),
     ];
   }
 
-  #filters(lot, chosen) {
+  #filters(submission, chosen) {
     const link = (title, size, filter) => {
       const isChosen = (filter.state ?? null) === chosen;
       const attributes = { "aria-current": isChosen && "page" };
-      return this.#link(`${title} (${count(size)})`, { lot: lot.number, ...filter }, attributes);
+      return this.#link(`${title} (${count(size)})`, { submission: submission.number, ...filter }, attributes);
     };
-    const byState = Object.entries(STATES).map(([state, title]) => link(title, lot[state], { state }));
-    return h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(lot), {}), byState);
+    const byState = Object.entries(STATES).map(([state, title]) => link(title, submission[state], { state }));
+    return h("nav", { "aria-label": "Items by state" }, link("All", sizeOf(submission), {}), byState);
   }
 
-  #item(lot, item) {
+  #item(submission, item) {
     const isKept = item.state === "kept";
     const [text, action] = isKept ? ["Drop", "drop"] : ["Restore", "restore"];
-    const canChange = item.state !== "rejected" && !lot.is_dropped;
+    const canChange = item.state !== "rejected" && !submission.is_dropped;
     const labels = h(
       "div",
       { class: "row" },
@@ -191,7 +203,7 @@ export class ReviewPage {
       item.flags.map((flag) => tag(flag, "bad")),
       item.reason !== "" && tag(item.reason),
     );
-    const change = { action, lot: lot.number, items: [item.index] };
+    const change = { action, submission: submission.number, items: [item.index] };
     return h(
       "li",
       { class: "panel", "data-state": item.state },

@@ -1,4 +1,4 @@
-"""Browse a campaign's lots, and decide what its dataset holds."""
+"""Browse a campaign's submissions, and decide what its dataset holds."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -12,8 +12,8 @@ from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
-from hydra_node.roles.sponsor.review.delivery import Delivery, lot_number
-from hydra_node.roles.sponsor.review.ledger import WHOLE_LOT, Decision, Ledger, Place
+from hydra_node.roles.sponsor.review.delivery import Delivery, submission_number
+from hydra_node.roles.sponsor.review.ledger import WHOLE_SUBMISSION, Decision, Ledger, Place
 
 PAGE_ITEMS = 24
 
@@ -28,7 +28,7 @@ class ItemState(StrEnum):
 
 
 @dataclass(frozen=True, kw_only=True)
-class Lot:
+class ReviewedSubmission:
     """One submission. `kept`, `flagged`, `dropped` and `rejected` count its items by state.
 
     Attributes:
@@ -55,16 +55,16 @@ class Lot:
 
 
 @dataclass(frozen=True, kw_only=True)
-class LotItem:
-    """One item of a lot.
+class ReviewedItem:
+    """One item of a submission.
 
     Attributes:
-        index: Its place in the lot, from 0.
+        index: Its place in the submission, from 0.
         state: "kept", "flagged", "dropped" or "rejected". Only kept items are in the dataset.
         reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
         flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
         row: Its cells by column, with a photo as PNG bytes. A stranger wrote them, so print them with `repr`.
-            None for a rejected item that is sealed or malformed, or whose whole lot was rejected.
+            None for a rejected item that is sealed or malformed, or whose whole submission was rejected.
     """
 
     index: int
@@ -81,22 +81,24 @@ class _Verdicts:
     flags: Mapping[Place, tuple[str, ...]]
     decisions: Mapping[Place, Decision]
 
-    def is_dropped(self, lot: int) -> bool:
-        return self.decisions.get(Place(lot, WHOLE_LOT)) is Decision.DROP
+    def is_dropped(self, submission: int) -> bool:
+        return self.decisions.get(Place(submission, WHOLE_SUBMISSION)) is Decision.DROP
 
-    def state(self, lot: int, index: int) -> ItemState:
+    def state(self, submission: int, index: int) -> ItemState:
         """Return the state of an accepted item."""
-        place = Place(lot, index)
+        place = Place(submission, index)
         decision = self.decisions.get(place)
-        if self.is_dropped(lot) or decision is Decision.DROP:
+        if self.is_dropped(submission) or decision is Decision.DROP:
             return ItemState.DROPPED
         if place in self.flags and decision is not Decision.RESTORE:
             return ItemState.FLAGGED
         return ItemState.KEPT
 
     def states(self, scored: ScoredSubmission) -> list[ItemState]:
-        lot = lot_number(scored.id)
-        return [self.state(lot, index) if score else ItemState.REJECTED for index, score in enumerate(scored.buckets)]
+        submission = submission_number(scored.id)
+        return [
+            self.state(submission, index) if score else ItemState.REJECTED for index, score in enumerate(scored.buckets)
+        ]
 
 
 @dataclass(frozen=True)
@@ -104,96 +106,105 @@ class Review:
     """The sponsor's review of a finished campaign. Get one from `Campaign.review`.
 
     A decision is saved at once, and holds whenever the campaign's dataset is built on this machine afterward. It
-    changes nobody's pay. Every method raises HydraError for a lot or an item that does not exist.
+    changes nobody's pay. Every method raises HydraError for a submission or an item that does not exist.
     """
 
     _delivery: Delivery = field(repr=False)
     _ledger: Ledger = field(repr=False)
 
-    def lots(self) -> list[Lot]:
-        """Return the lots, except sealed ones that their contributors have had erased."""
+    def submissions(self) -> list[ReviewedSubmission]:
+        """Return the submissions, except sealed ones that their contributors have had erased."""
         verdicts = self._verdicts()
         invitees = set(self._ledger.invitees(self._delivery.sponsor))
-        return [self._summarize(scored, verdicts, invitees) for scored in self._submissions().values()]
+        return [self._summarize(scored, verdicts, invitees) for scored in self._all_scored().values()]
 
-    def items(self, lot: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS) -> list[LotItem]:
-        """Return a page of a lot's items, or of those in one `state`: at most `count`, after skipping `start`."""
+    def items(
+        self, submission: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
+    ) -> list[ReviewedItem]:
+        """Return a submission's items, or those in one `state`: at most `count`, after skipping `start`."""
         if state not in (None, *ItemState):
             raise HydraError(f"there is no state {state!r}", expected=", ".join(ItemState))
         if min(start, count) < 0:
             raise HydraError("start and count must not be negative")
-        scored = self._submission(lot)
+        scored = self._scored(submission)
         verdicts = self._verdicts()
         states = verdicts.states(scored)
         matching = [index for index, each in enumerate(states) if state in (None, each)]
-        contents = self._delivery.read(lot)
+        contents = self._delivery.read(submission)
         reasons = self._reasons(scored)
         return [
-            LotItem(
+            ReviewedItem(
                 index=index,
                 state=states[index],
                 reason=reasons.get(index, ""),
-                flags=verdicts.flags.get(Place(lot, index), ()),
+                flags=verdicts.flags.get(Place(submission, index), ()),
                 row=self._delivery.decode(contents[index]) if index in contents else None,
             )
             for index in matching[start : start + count]
         ]
 
-    def drop(self, lot: int, items: Iterable[int] | None = None) -> None:
-        """Leave a lot out of the dataset, or only its `items`, given by index."""
-        self._ledger.decide(self._delivery.campaign, self._places(lot, items), Decision.DROP)
+    def drop(self, submission: int, items: Iterable[int] | None = None) -> None:
+        """Leave a submission out of the dataset, or only its `items`, given by index."""
+        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.DROP)
 
-    def restore(self, lot: int, items: Iterable[int] | None = None) -> None:
-        """Put dropped or flagged `items` into the dataset. Without `items`, only undo the drop of the whole lot."""
-        if items is not None and self._verdicts().is_dropped(lot):
-            raise HydraError(f"all of lot {lot} is dropped", remedy="restore the lot first")
-        self._ledger.decide(self._delivery.campaign, self._places(lot, items), Decision.RESTORE)
+    def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
+        """Put dropped or flagged `items` into the dataset. Without `items`, only undo the drop of the submission."""
+        if items is not None and self._verdicts().is_dropped(submission):
+            raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
+        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
 
-    def invite(self, lot: int) -> None:
-        """Have the next campaign that this wallet creates invite a lot's contributor."""
-        self._ledger.add_invitees(self._delivery.sponsor, [parse_address(self._submission(lot).contributor)])
+    def invite(self, submission: int) -> None:
+        """Have the next campaign that this wallet creates invite a submission's contributor."""
+        self._ledger.add_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
 
-    def uninvite(self, lot: int) -> None:
+    def uninvite(self, submission: int) -> None:
         """Undo `invite`, unless a campaign has sent the invitation."""
-        self._ledger.remove_invitees(self._delivery.sponsor, [parse_address(self._submission(lot).contributor)])
+        self._ledger.remove_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
 
     def _verdicts(self) -> _Verdicts:
         return _read_verdicts(self._delivery, self._ledger)
 
-    def _submissions(self) -> dict[int, ScoredSubmission]:
-        scored = {lot_number(each.id): each for each in self._delivery.scores.submissions}
-        return {lot: each for lot, each in sorted(scored.items()) if lot in self._delivery.entries or not each.accepted}
+    def _all_scored(self) -> dict[int, ScoredSubmission]:
+        scored = {submission_number(each.id): each for each in self._delivery.scores.submissions}
+        return {
+            submission: each
+            for submission, each in sorted(scored.items())
+            if submission in self._delivery.entries or not each.accepted
+        }
 
-    def _submission(self, lot: int) -> ScoredSubmission:
-        scored = self._submissions().get(lot)
+    def _scored(self, submission: int) -> ScoredSubmission:
+        scored = self._all_scored().get(submission)
         if scored is None:
             campaign = self._delivery.campaign
             raise HydraError(
-                f"campaign {campaign} has no lot {lot!r}", remedy=f"see: hydra-node campaign review {campaign}"
+                f"campaign {campaign} has no submission {submission!r}",
+                remedy=f"see: hydra-node campaign review {campaign}",
             )
         return scored
 
-    def _places(self, lot: int, items: Iterable[int] | None) -> list[Place]:
-        accepted = set(self._submission(lot).accepted)
+    def _places(self, submission: int, items: Iterable[int] | None) -> list[Place]:
+        accepted = set(self._scored(submission).accepted)
         if items is None:
-            return [Place(int(lot), WHOLE_LOT)]
+            return [Place(int(submission), WHOLE_SUBMISSION)]
         places = []
         for index in items:
             if index not in accepted:
-                raise HydraError(f"lot {lot} has no accepted item {index!r}", expected="an item that was paid for")
-            places.append(Place(int(lot), int(index)))  # SQLite would store a NumPy integer as bytes
+                raise HydraError(
+                    f"submission {submission} has no accepted item {index!r}", expected="an item that was paid for"
+                )
+            places.append(Place(int(submission), int(index)))  # SQLite would store a NumPy integer as bytes
         return places
 
     def _reasons(self, scored: ScoredSubmission) -> dict[int, str]:
         names = dict(enumerate(self._delivery.scores.reasons))
         return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
 
-    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str]) -> Lot:
-        lot = lot_number(scored.id)
+    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str]) -> ReviewedSubmission:
+        submission = submission_number(scored.id)
         contributor = parse_address(scored.contributor)
         counts = Counter(verdicts.states(scored))
-        return Lot(
-            number=lot,
+        return ReviewedSubmission(
+            number=submission,
             contributor=contributor,
             paid_wei=scored.amount,
             kept=counts[ItemState.KEPT],
@@ -202,7 +213,7 @@ class Review:
             rejected=counts[ItemState.REJECTED],
             unchecked=len(scored.unchecked),
             reasons=self._delivery.scores.explain(scored),
-            is_dropped=verdicts.is_dropped(lot),
+            is_dropped=verdicts.is_dropped(submission),
             was_invited=scored.standing is not Standing.STRANGER,
             invite_next=contributor in invitees,
         )
@@ -213,14 +224,14 @@ def apply_review(delivery: Delivery, ledger: Ledger) -> tuple[Manifest, Counter[
     verdicts = _read_verdicts(delivery, ledger)
     left_out: Counter[str] = Counter()
     entries = []
-    for lot, entry in delivery.entries.items():
+    for submission, entry in delivery.entries.items():
         kept = {}
         for index, score in zip(entry.accepted, entry.scores, strict=True):
-            match verdicts.state(lot, index):
+            match verdicts.state(submission, index):
                 case ItemState.KEPT:
                     kept[index] = score
                 case ItemState.FLAGGED:
-                    left_out[f"flagged as {verdicts.flags[Place(lot, index)][0]}"] += 1
+                    left_out[f"flagged as {verdicts.flags[Place(submission, index)][0]}"] += 1
                 case _:
                     left_out["dropped in review"] += 1
         if kept:
