@@ -21,8 +21,7 @@ from benchmarks.support import result
 from harness.crashing_swarm import swarm
 from harness.networks import NamespacesUnavailableError, Switch
 
-TARGETS = {"kill": 1.0, "stop": 3.0, "cut": 3.0}
-"""Target time from each fault to the survivors' next commit, in seconds."""
+FAULTS = ("kill", "stop", "cut")
 FIGURES = ("min", "median", "max")
 
 
@@ -40,10 +39,9 @@ async def measure(peers: int, megabytes: int, fault: str, victim: str, trials: i
                 )
                 for name, each in times.items():
                     found[name].append(each)
-    within = sum(pause <= TARGETS[fault] for pause in found["pause"])
     rows = [result.row(case, "hydra", name, "s", times) for name, times in found.items()]
     figures = "  ".join(f"{row['metric']} " + "/".join(f"{row[key]:.2f}" for key in FIGURES) for row in rows)
-    print(f"{case}: {figures} s (min/median/max); {within} of {trials} within {TARGETS[fault]:g} s", flush=True)
+    print(f"{case}: {figures} s (min/median/max)", flush=True)
     return rows
 
 
@@ -52,12 +50,12 @@ def main() -> None:
     parser.add_argument("--peers", type=int, default=4)
     parser.add_argument("--mb", type=int, default=100)
     parser.add_argument("--trials", type=int, default=5)
-    parser.add_argument("--fault", choices=tuple(TARGETS))
+    parser.add_argument("--fault", choices=FAULTS)
     parser.add_argument("--victim", choices=("leader", "other"))
     parser.add_argument("--json", type=Path)
     arguments = parser.parse_args()
     rows = []
-    for fault in [arguments.fault] if arguments.fault else TARGETS:
+    for fault in [arguments.fault] if arguments.fault else FAULTS:
         for victim in [arguments.victim] if arguments.victim else ["leader", "other"]:
             try:
                 rows += asyncio.run(measure(arguments.peers, arguments.mb, fault, victim, arguments.trials))

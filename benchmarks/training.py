@@ -166,9 +166,9 @@ def main() -> None:
         name = f"{row['case']}, {row['contender']}, {row['metric']}"
         print(f"{name:44}{row['min']:9.3f}{row['median']:9.3f}{row['max']:9.3f}")
     median = {(row["case"], row["contender"]): row["median"] for row in rows}
-    for case, baseline, target in (("one member", "plain", 5), ("two members", "ddp", 10)):
-        print(f"{case}: {median[case, 'hydra'] / median[case, baseline] - 1:+.1%} over {baseline} (target: {target}%)")
-    print(f"speedup of two members: {median['one member', 'hydra'] / median['two members', 'hydra']:.2f} (target: 1.6)")
+    for case, baseline in (("one member", "plain"), ("two members", "ddp")):
+        print(f"{case}: {median[case, 'hydra'] / median[case, baseline] - 1:+.1%} over {baseline}")
+    print(f"speedup of two members: {median['one member', 'hydra'] / median['two members', 'hydra']:.2f}")
     result.write(arguments.json, "training", rows, ("torch",))
 
 
