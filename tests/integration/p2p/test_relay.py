@@ -204,3 +204,26 @@ async def test_responses_carry_nothing_past_the_limit() -> None:
         header = msgspec.msgpack.encode(relay.RelayHeader(far.peer_id, bytes(16), 0))
         response = await near.request(middle.peer_id, relay.HOP_PROTOCOL, header)
         assert len(response.body) + len(response.payload) == 0
+
+
+@pytest.mark.parametrize("victim_dials", [False, True])
+async def test_a_stranger_cannot_hold_all_circuits(victim_dials: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(relay, "MAX_TUNNELS", 2)
+    async with peer() as middle, peer() as victim, peer() as honest, peer() as stranger:
+
+        async def open_circuits() -> None:
+            for _ in range(relay.MAX_TUNNELS):
+                header = msgspec.msgpack.encode(relay.RelayHeader(victim.peer_id, os.urandom(16), 0))
+                await stranger.request(middle.peer_id, relay.HOP_PROTOCOL, header)
+
+        for each in (victim, honest, stranger):
+            each._transport.on_relayed = None
+            await each.connect(address_of(middle))
+        await open_circuits()
+        near, far = (victim, honest) if victim_dials else (honest, victim)
+        connection = await near._transport.connect(far.peer_id, [address_of(middle).circuit_to(far.peer_id)])
+        if victim_dials:
+            await open_circuits()
+        assert (await connection.request("echo/1", Message(b"x"), TIMEOUT)).body == b"x"
+        assert connection.relay == middle.peer_id
+        assert len(victim._transport.tunnels._endpoints) == relay.MAX_TUNNELS + victim_dials

@@ -19,7 +19,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerBusyError, PeerError, UnexpectedFrameError
+from hydra_node.p2p.errors import MalformedFrameError, NotRelayedError, PeerError, UnexpectedFrameError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.p2p.transport.connection import Connection
@@ -37,6 +37,7 @@ CHUNK = 64 * 1024
 WINDOW = 8
 """Maximum chunks in flight per direction."""
 MAX_TUNNELS = 256
+"""Circuits that this node has dialed, and as many that others have, so that a flood cannot close the former."""
 REPORT_SECONDS = 10.0
 
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]
@@ -176,11 +177,13 @@ class Tunnels:
         self._accept = accept
         self._endpoints: dict[Circuit, _Endpoint] = {}
         self._running: dict[Circuit, asyncio.Task[None]] = {}
+        self._dialed: list[Circuit] = []  # oldest first
+        self._accepted: list[Circuit] = []
 
     async def open(self, relay: PeerId, peer: PeerId) -> socket.socket:
         """Return a socket connected to `peer` via `relay`. Raises PeerError if either refuses."""
         circuit = (relay, str(peer), secrets.token_bytes(16))
-        near = self._begin(circuit)
+        near = self._begin(circuit, self._dialed)
         try:
             await self._send(circuit, 0, b"")
         except BaseException:
@@ -197,7 +200,7 @@ class Tunnels:
             if end is not None:
                 raise MalformedFrameError("relay circuit is already open")
             # Accept in the background: TLS needs chunks that are sent only after this one is acknowledged.
-            self._tasks.start(self._accept(self._begin(circuit), relay))
+            self._tasks.start(self._accept(self._begin(circuit, self._accepted), relay))
         elif end is None:
             raise NotRelayedError("relay circuit is closed")
         else:
@@ -217,17 +220,21 @@ class Tunnels:
         header = msgspec.msgpack.encode(RelayHeader(peer, name, number))
         await connection.request(HOP_PROTOCOL, Message(header, chunk), CHUNK_TIMEOUT)
 
-    def _begin(self, circuit: Circuit) -> socket.socket:
+    def _begin(self, circuit: Circuit, pool: list[Circuit]) -> socket.socket:
         """Start an endpoint and return the socket for its TLS side."""
-        if len(self._endpoints) >= MAX_TUNNELS:
-            raise PeerBusyError("too many relayed connections at once", expected=f"at most {MAX_TUNNELS}")
+        if len(pool) >= MAX_TUNNELS:
+            # A relay hides who is calling. If newcomers were refused, one stranger could keep every place for good.
+            self._running[pool.pop(0)].cancel()
         near, far = socket.socketpair()
         for each in (near, far):
             each.setblocking(False)
         end = self._endpoints[circuit] = _Endpoint(self._send, circuit, far)
         task = self._running[circuit] = self._tasks.start(end.run())
-        task.add_done_callback(lambda _: self._ended(circuit))
+        pool.append(circuit)
+        task.add_done_callback(lambda _: self._ended(circuit, pool))
         return near
 
-    def _ended(self, circuit: Circuit) -> None:
+    def _ended(self, circuit: Circuit, pool: list[Circuit]) -> None:
+        if circuit in pool:
+            pool.remove(circuit)
         del self._endpoints[circuit], self._running[circuit]
