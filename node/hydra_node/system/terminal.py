@@ -10,6 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w+=:./\\-]+")
+# What PowerShell or cmd acts on even between double quotes. No way of escaping it suits both.
+_ACTIVE_ON_WINDOWS = re.compile(r"[$`\u201c-\u201e\r\n]|%(?!\Z)")
 
 
 def prepare_streams() -> None:
@@ -45,12 +47,16 @@ def arguments() -> list[str]:
 
 
 def quote(argument: str | Path) -> str:
-    """Return an argument as the user would type it. On Windows, only double quotes suit both cmd and PowerShell."""
+    """Return an argument as the user would type it. On Windows, only double quotes suit both cmd and PowerShell.
+
+    There, a character that could run a command is spelled out, as in "<U+0024>": it may come from a stranger's data.
+    """
     text = str(argument)
     if sys.platform != "win32":
         return shlex.quote(text)
     if _PLAIN_ON_WINDOWS.fullmatch(text):
         return text
+    text = _ACTIVE_ON_WINDOWS.sub(lambda found: f"<U+{ord(found[0]):04X}>", text)
     return '"' + text.replace('"', '""') + '"'
 
 

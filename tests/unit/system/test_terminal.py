@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -42,3 +43,10 @@ def test_the_shell_reads_a_printed_command_as_it_was_meant() -> None:
     arguments = ["5 HYDRA", r"C:\Users\O'Neil & Co\hydra", r"C:\plain"]
     command = terminal.shell_command(python_command("-S", "-c", "import sys; print(sys.argv[1:])", *arguments))
     assert subprocess.check_output(command, shell=True).decode().strip() == str(arguments)
+
+
+@pytest.mark.parametrize("active", ["$(calc)", "`", "\u201d", "%CMDCMDLINE%", "\n"])
+def test_a_strangers_word_cannot_act_in_a_windows_shell(active: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(terminal, "sys", SimpleNamespace(platform="win32"))
+    assert active not in terminal.quote(f"city={active};calc")
+    assert terminal.quote("city=Lagos +50%") == '"city=Lagos +50%"'
