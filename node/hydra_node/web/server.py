@@ -24,6 +24,8 @@ from hydra_node.p2p.transport.rate_limit import subnet_of
 log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS = 640
+MAX_REQUESTS = 2 * MAX_CONNECTIONS
+"""Limit on the requests in progress, which outlive a client that hangs up."""
 MAX_BODY_BYTES = 4096
 """Limit of `request.read()`. A handler that takes more reads `request.content` and sets its own limit."""
 IDLE_SECONDS = 20.0
@@ -89,7 +91,10 @@ class WebServer:
         self._public = urlsplit(public_url.lower()).netloc
         self._sockets: dict[socket.socket, str] = {}  # with their subnets, oldest first
         self._silent: set[web.RequestHandler] = set()  # connections that have not sent a request yet
-        self._app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[self._check, *middlewares])
+        self._requests = Counter[str]()  # in progress, by subnet
+        self._app = web.Application(
+            client_max_size=MAX_BODY_BYTES, middlewares=[self._check, self._limit, *middlewares]
+        )
         self._app[_BEHIND_PROXY] = behind_proxy
         self._app.on_response_prepare.append(self._add_headers)
         self._app.add_routes([web.get("/", self._static), web.get("/static/{name:.+}", self._static), *routes])
@@ -171,6 +176,18 @@ class WebServer:
             return await handler(request)
         except HydraError as error:
             raise web.HTTPBadRequest(text=str(error)) from None
+
+    @web.middleware
+    async def _limit(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Let no subnet hold more places for requests than remain free."""
+        subnet = client_subnet(request)
+        if self._requests[subnet] >= MAX_REQUESTS - self._requests.total():
+            raise web.HTTPTooManyRequests(text="Too many requests from your network. Try again in a moment.")
+        self._requests[subnet] += 1
+        try:
+            return await handler(request)
+        finally:
+            self._requests -= Counter([subnet])
 
     async def _add_headers(self, _request: web.Request, response: web.StreamResponse) -> None:
         response.headers.update(self._headers)

@@ -32,6 +32,8 @@ MAX_BUFFERED_BYTES = 128 * 2**20
 """Limit on all uploads in progress, and separately on all that await a signature."""
 MAX_PER_SUBNET = 4
 """Limit on a subnet's requests in progress, and separately on its uploads that await a signature."""
+MAX_TEXT_BYTES = 256 * 1024
+"""Limit on an upload's texts without padding. Searching crafted ones for personal data takes up to 10 s a megabyte."""
 MAX_WORKERS = 2
 UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
 LABEL_BYTES = 4
@@ -271,7 +273,10 @@ def _split_items(body: bytearray, size: int) -> list[items.Item]:
 
 def _find_personal_data(texts: list[items.Item]) -> list[dict[str, Any]]:
     """Return the index and the first finding, masked, of each text that has personal data."""
-    decoded = (item.features.rstrip(b"\0").decode(errors="replace") for item in texts)
+    unpadded = [item.features.rstrip(b"\0") for item in texts]
+    if sum(map(len, unpadded)) > MAX_TEXT_BYTES:
+        raise RelayRefusedError("these texts are too long for one upload", remedy="submit fewer at a time")
+    decoded = (text.decode(errors="replace") for text in unpadded)
     findings = (next(personal_data.search(text), None) for text in decoded)
     return [{"index": index, "found": str(finding)} for index, finding in enumerate(findings) if finding]
 

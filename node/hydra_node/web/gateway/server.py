@@ -1,5 +1,6 @@
 """The gateway's public page and its address. Its visitors are anonymous, so it has no sessions."""
 
+import logging
 import socket
 import ssl
 from collections.abc import Iterable
@@ -7,7 +8,9 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
 from hydra_node.web.server import WebServer
 
@@ -24,6 +27,8 @@ HEADERS = {
     "Cross-Origin-Embedder-Policy": "require-corp",
 }
 
+_log = logging.getLogger(__name__)
+
 
 class Gateway(WebServer):
     """The page that phones open, with the `routes` of a `DataApi` and a `ComputeService`."""
@@ -31,7 +36,17 @@ class Gateway(WebServer):
     def __init__(
         self, routes: Iterable[web.AbstractRouteDef] = (), *, public_url: str = "", behind_proxy: bool = False
     ) -> None:
-        super().__init__(STATIC, HEADERS, routes, public_url=public_url, behind_proxy=behind_proxy)
+        super().__init__(STATIC, HEADERS, routes, _hide_endpoint, public_url=public_url, behind_proxy=behind_proxy)
+
+
+@web.middleware
+async def _hide_endpoint(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Keep an RPC endpoint's errors from visitors, because even its host name can hold an API key."""
+    try:
+        return await handler(request)
+    except (RpcError, RpcUnavailableError) as error:
+        _log.warning("a visitor's request failed: %s", error)
+        raise web.HTTPServiceUnavailable(text="The gateway cannot reach the chain. Try again in a moment.") from None
 
 
 def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLContext | None:

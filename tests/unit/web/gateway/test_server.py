@@ -21,6 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p import tasks
@@ -207,3 +208,46 @@ def test_https(tmp_path: Path) -> None:
     assert tasks.run(fetch()) == 200
     with pytest.raises(HydraError, match="--certificate"):
         server.load_certificate(None, file)
+
+
+async def test_a_client_that_hangs_up_cannot_pile_up_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web_server, "MAX_REQUESTS", 4)
+    arrived = asyncio.Semaphore(0)
+
+    async def queue_up(_request: web.Request) -> web.Response:
+        arrived.release()
+        return await asyncio.Future[web.Response]()
+
+    gateway = server.Gateway([web.get("/busy", queue_up)], behind_proxy=True)
+    async with gateway.running("127.0.0.1", 0) as port, aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http:
+        for _ in range(2):
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET /busy HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            await arrived.acquire()
+            writer.close()
+            await writer.wait_closed()
+        assert await status(http.get("/")) == 429
+        for _ in range(5):
+            assert await status(http.get("/", headers={"X-Forwarded-For": "9.9.9.9"})) == 200
+
+
+async def test_visitors_do_not_learn_the_endpoint() -> None:
+    async def fail(_request: web.Request) -> web.Response:
+        raise RpcUnavailableError("https://api-key.example did not answer")
+
+    async with (
+        server.Gateway([web.get("/fail", fail)]).running("127.0.0.1", 0) as port,
+        aiohttp.ClientSession() as http,
+    ):
+        response = await http.get(f"http://127.0.0.1:{port}/fail")
+        assert "api-key" not in await response.text()
+        assert response.status == 503
+
+
+@pytest.mark.parametrize(("text", "expected"), [(b"short", 200), (b"long " * 6000, 400)], ids=["padding", "text"])
+async def test_the_search_for_personal_data_is_bounded(text: bytes, expected: int) -> None:
+    width = 30_000
+    columns = [{"name": "text", "kind": "text", "shape": [width]}]
+    schema = {"modality": "text", "dtype": "u1", "shape": (width,), "scale": 1, "classes": 1, "columns": columns}
+    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
+        assert await status(http.post(UPLOAD, data=12 * (bytes(4) + text.ljust(width, b"\0")))) == expected
