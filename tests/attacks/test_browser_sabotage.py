@@ -10,7 +10,8 @@ import pytest
 import requests
 
 from harness.scripted_browsers import ScriptedBrowser
-from hydra_node.chain.bindings.events import TrainerBanned
+from hydra_node.chain.bindings.events import JobOpened, TrainerBanned, TrainerJoined
+from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.p2p.tasks import in_background
@@ -80,3 +81,8 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         balance = job.sponsor.token.balance_of
         await job.until(lambda: balance(honest.address) == BOND + result["browsers_wei"], "the honest browser's pay")
         assert await asyncio.to_thread(balance, liar.address) <= BOND - STAKE
+
+        # The trace has cleared the gateway's own machine, so it replaces its stake and takes the next job.
+        offer = (await job.event(JobOpened)).terms
+        next_job = await asyncio.to_thread(actions.open_job, job.sponsor, offer, job.job.terms)
+        await job.event(TrainerJoined, job_id=next_job, trainer=wallet.address)

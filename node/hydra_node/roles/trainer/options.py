@@ -12,6 +12,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.protocol.jobs.registration import unallocated_stake
 from hydra_node.protocol.jobs.sandbox import JobSandbox
 
 
@@ -49,6 +50,7 @@ class TrainerOptions:
         availability: When this machine may train.
         follow: Take job after job, leave those that stall, and treat `stake` as the total for all of them.
         remote: The devices to share the work with.
+        owed: Returns the wei in the wallet that belong to others, and are never staked. May block.
         workload: Builds what computes and applies each step: a subclass of `TrainingWorkload`, or a function with the
             same arguments that returns one.
     """
@@ -61,6 +63,7 @@ class TrainerOptions:
     availability: Availability = field(default_factory=Availability)
     follow: bool = False
     remote: RemoteWorkers | None = None
+    owed: Callable[[], int] = lambda: 0
     workload: Callable[..., TrainingWorkload] = TrainingWorkload
 
     def least_hourly_pay(self, currency: Currency) -> int:
@@ -69,6 +72,11 @@ class TrainerOptions:
 
     def planned_stake(self, client: ChainClient) -> int:
         """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""
-        if not self.follow:
-            return self.stake
-        return max(0, self.stake - client.stakes.account_of(Role.TRAINER, client.address).allocated)
+        wanted = self.stake
+        if self.follow:
+            wanted = max(0, wanted - client.stakes.account_of(Role.TRAINER, client.address).allocated)
+        owed = self.owed()
+        if not owed:
+            return wanted
+        own_tokens = max(0, client.token.balance_of(client.address) - owed)
+        return min(wanted, unallocated_stake(client) + own_tokens)

@@ -144,14 +144,23 @@ class Relayer:
         client: Client with the paying wallet.
         budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
         campaigns: The campaigns to pay for; empty for all.
+        owed: Returns the wei in the wallet that belong to others. May block.
     """
 
-    def __init__(self, host: Host, client: ChainClient, budget: Cost, campaigns: Collection[int] = ()) -> None:
+    def __init__(
+        self,
+        host: Host,
+        client: ChainClient,
+        budget: Cost,
+        campaigns: Collection[int] = (),
+        owed: Callable[[], int] = lambda: 0,
+    ) -> None:
         self.client = client
         self._history = client.history
         self._host = host
         self._budget = budget
         self._allowed = campaigns
+        self._owed = owed
         name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
         self._store = SecretStore(host.directory / "relayed" / name)
         self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
@@ -355,7 +364,7 @@ class Relayer:
         needs_gas = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
         unfinished = [each for each, stage in stages if stage in needs_gas]
         ether = client.rpc.balance_of(client.address)
-        tokens = client.token.balance_of(client.address)
+        tokens = client.token.balance_of(client.address) - self._owed()
         if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
             raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
         return new

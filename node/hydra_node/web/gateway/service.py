@@ -1,13 +1,14 @@
 """A whole gateway: the page, the relayer of submissions, and a trainer that shares its work with browsers."""
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from aiohttp.web import AbstractRouteDef
 
-from hydra_node.chain.amounts import ETHER
+from hydra_node.chain.amounts import ETHER, Currency
 from hydra_node.chain.enums import Role
 from hydra_node.client.account import Amount, confirm_stake, positive_amount
 from hydra_node.client.client import Client
@@ -96,8 +97,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
     currency = chain.currency
-    tokens = currency.parse(str(options.relay_budget))
-    budget = Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
+    budget = _relay_budget(options, currency)
     least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
     trains = bool(stake or options.job)
@@ -105,7 +105,9 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     ledger_file = ledger_path(chain, node.folder)
 
     async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
-        trainer = TrainerOptions(node.folder / "training", options.job, stake, follow=not options.job, remote=compute)
+        trainer = TrainerOptions(
+            node.folder / "training", options.job, stake, follow=not options.job, remote=compute, owed=payouts.owed
+        )
         while trains:
             try:
                 await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
@@ -123,11 +125,10 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
             await serve(ledger, report)
 
     async def serve(ledger: Ledger, report: Listener) -> None:
-        async with (
-            node.exclusive(chain, keys=True) as (host, me),
-            Relayer(host, chain, budget, options.campaigns).running() as relayer,
-        ):
+        async with node.exclusive(chain, keys=True) as (host, me), contextlib.AsyncExitStack() as stack:
             payouts = Payouts(chain, host, ledger, report)
+            relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)
+            await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
             routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
             server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
@@ -146,3 +147,8 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
                 await race(work(host, compute, payouts, me, report), payouts.run())
 
     return session.start(run, daemon=chain)
+
+
+def _relay_budget(options: GatewayOptions, currency: Currency) -> Cost:
+    tokens = currency.parse(str(options.relay_budget))
+    return Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)

@@ -106,6 +106,14 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         assert not any(map(scene.host.store.has, cids))
 
 
+async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
+    balance = scene.client.token.balance_of(scene.client.address)
+    async with Relayer(scene.host, scene.client, AMPLE, owed=lambda: balance).running() as relayer:
+        await scene.opened(relayer)
+        with pytest.raises(RelayRefusedError, match="short of tokens"):
+            await asyncio.to_thread(scene.draft, relayer, 1)
+
+
 @pytest.mark.smoke
 async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
     async with Relayer(scene.host, scene.client, AMPLE, [scene.campaign + 1]).running() as relayer:

@@ -15,6 +15,7 @@ from hydra_node.chain.events.base import Event
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
+from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.web.gateway.pay import payouts
 from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger, Work
@@ -131,6 +132,21 @@ def test_a_repeated_last_step_is_paid_once(
     history.end()
     gateway.follow_jobs()
     assert ledger.held() == TERMS.wage(20)
+
+
+def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: Ledger, gateway: payouts.Payouts) -> None:
+    client = MagicMock()
+    client.token.balance_of.return_value = 200
+    client.stakes.account_of.return_value = SimpleNamespace(active=5, allocated=0)
+    options = TrainerOptions(Path(), stake=150, follow=True, owed=gateway.owed)
+    assert options.planned_stake(client) == 150
+
+    ledger.certify(JOB, {0: 20})
+    assert options.planned_stake(client) == 25, "wages"
+    ledger.close_job(JOB, 1, 200)
+    assert options.planned_stake(client) == 25, "bonds"
+    ledger.withdraw(ANN.signer, ANN.payout)
+    assert options.planned_stake(client) == 25, "a payment that is due"
 
 
 async def test_validators_keep_a_few_files_that_convicted(

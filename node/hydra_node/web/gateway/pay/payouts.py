@@ -72,6 +72,16 @@ class Payouts:
             await self._followed.wait()
         self._traced_jobs.pop()
 
+    def owed(self) -> int:
+        """Return the wei in the wallet that belong to browsers, and must be neither staked nor spent. Blocking."""
+        client = self._client
+        wages = 0
+        # Read in the order in which money leaves, so that a job that closes meanwhile is not missed.
+        for job_id, book in self._ledger.books().items():
+            certified = sum(position.wages for position in book.positions.values() if not position.is_forfeited)
+            wages += min(certified, client.escrow.claimed(job_id, client.address))
+        return wages + self._ledger.held() + sum(payment.wei for payment in self._ledger.payments())
+
     def keep_inputs(self, job_id: int) -> StoredJob:
         """Pin what tracing needs until a job is closed, which may be after its trainer has cleaned up. Blocking."""
         spec, terms = load_spec(self._client, self._host.ipfs, job_id, tag=_tag(job_id))
