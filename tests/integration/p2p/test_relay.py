@@ -1,11 +1,13 @@
 """Circuit relay with malicious, departing and rate-limited relays."""
 
 import asyncio
+import contextlib
 import os
 import queue
 import socket
 import time
 from pathlib import Path
+from unittest.mock import MagicMock, patch
 
 import msgspec
 import pytest
@@ -24,6 +26,8 @@ from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, DialBackResult
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.p2p.transport import relay
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.upload_scheduler import FairQueue
+from hydra_node.protocol.jobs import rendezvous
 from tests.support.p2p.peers import TIMEOUT, address_of, peer, until
 
 
@@ -227,3 +231,54 @@ async def test_a_stranger_cannot_hold_all_circuits(victim_dials: bool, monkeypat
         assert (await connection.request("echo/1", Message(b"x"), TIMEOUT)).body == b"x"
         assert connection.relay == middle.peer_id
         assert len(victim._transport.tunnels._endpoints) == relay.MAX_TUNNELS + victim_dials
+
+
+async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(relay, "MAX_TUNNELS", 2)
+    data = b"a submission"
+    cid = Cid.of(Multicodec.RAW, data)
+    source, target = BlockStore(tmp_path / "source"), BlockStore(tmp_path / "target")
+    source.put(cid, data)
+    undialable = PeerOptions(client_mode=True)
+    async with peer() as validator, peer(options=undialable) as contributor, peer(validator) as stranger:
+        BlockExchange(contributor, source)
+        lost: list[PeerId] = []
+        validator.on_disconnect(lost.append)
+        monkeypatch.setattr(rendezvous, "announced_peers", lambda _: [])
+        monkeypatch.setattr(rendezvous, "validator_peers", lambda _: [address_of(validator)])
+        async with rendezvous.discover_peers(contributor, MagicMock()):
+            await until(lambda: contributor.peer_id in validator.peers)
+            for _ in range(4 * relay.MAX_TUNNELS):
+                header = msgspec.msgpack.encode(relay.RelayHeader(contributor.peer_id, os.urandom(16), 0))
+                await stranger.request(validator.peer_id, relay.HOP_PROTOCOL, header)
+            await BlockExchange(validator, target).fetch(cid)
+            assert not lost
+    assert target.get(cid) == data
+
+
+@pytest.mark.parametrize("is_relayed", [True, False])
+async def test_many_identities_get_one_turn_at_the_uplink(tmp_path: Path, is_relayed: bool) -> None:
+    async with peer() as validator, peer() as contributor, contextlib.AsyncExitStack() as stack:
+        await contributor.connect(address_of(validator))
+        sybils = [await stack.enter_async_context(peer()) for _ in range(4)]
+        for index, sybil in enumerate(sybils):
+            if is_relayed:
+                await sybil.connect(address_of(validator).circuit_to(contributor.peer_id))
+            else:
+                await sybil.connect(address_of(contributor))
+                contributor._transport._connections[sybil.peer_id].host = f"9.9.9.{index}"
+
+        uploads = BlockExchange(contributor, BlockStore(tmp_path), upload_limit=1000).uploads
+        served: list[PeerNode] = []
+
+        async def download(node: PeerNode) -> None:
+            await uploads.acquire(node.peer_id, 1)
+            served.append(node)
+
+        with patch.object(FairQueue, "next", return_value=None):  # the uplink is busy until all have asked
+            downloads = asyncio.gather(*map(download, [*sybils, validator]))
+            await until(lambda: len(uploads._queue) > len(sybils))
+        await downloads
+        assert served.index(validator) == 1

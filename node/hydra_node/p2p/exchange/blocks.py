@@ -75,7 +75,7 @@ class BlockExchange:
     def __init__(self, node: PeerNode, store: BlockStore, upload_limit: float | None = None) -> None:
         self._node = node
         self._store = store
-        self.uploads = UploadScheduler(upload_limit)
+        self.uploads = UploadScheduler(upload_limit, node.origin)
         self.banned = TTLCache[PeerId, None](MAX_BANS, BAN_SECONDS)
         self._parents = FIFOCache[bytes, tuple[PeerId, ...]](MAX_PARENTS)
         self._recent: list[PeerId] = []  # the peers that last delivered a block, latest first

@@ -161,6 +161,15 @@ class PeerNode:
         """Return the subnet of a peer's direct connection; empty for private addresses and all other peers."""
         return subnet_of(self.remote_host(peer_id))
 
+    def origin(self, peer_id: PeerId) -> str:
+        """Return a name that all identities of one stranger share: its subnet, or "" if a relay hides that.
+
+        A peer in a private network counts by itself.
+        """
+        if not self.remote_host(peer_id):
+            return ""
+        return self.subnet(peer_id) or peer_id
+
     def bytes_received(self, peer_id: PeerId) -> int:
         """Return the bytes received on the current connection to a peer, including incomplete messages."""
         connection = self._transport.connection(peer_id)

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import OrderedDict
+from collections.abc import Callable
 
 from hydra_node.p2p.errors import PeerBusyError
 from hydra_node.p2p.identity import PeerId
@@ -21,12 +22,12 @@ class FairQueue:
         self.rate = rate
         self._free_at = float("-inf")
         self._bulk_deficit = 0
-        self._waiting: OrderedDict[PeerId, dict[object, int]] = OrderedDict()  # sizes by ticket, oldest first
+        self._waiting: OrderedDict[str, dict[object, int]] = OrderedDict()  # sizes by ticket, oldest first
 
     def __len__(self) -> int:
         return sum(map(len, self._waiting.values()))
 
-    def add(self, peer: PeerId, size: int, ticket: object) -> None:
+    def add(self, peer: str, size: int, ticket: object) -> None:
         """Queue a request for `size` bytes. Raises PeerBusyError if the peer's backlog exceeds MAX_QUEUE_DELAY."""
         waiting = self._waiting.setdefault(peer, {})
         bytes_ahead = sum(waiting.values()) * len(self._waiting)  # every other peer gets as many turns
@@ -34,7 +35,7 @@ class FairQueue:
             raise PeerBusyError("too many queued block requests", remedy="retry later")
         waiting[ticket] = size
 
-    def remove(self, peer: PeerId, ticket: object) -> None:
+    def remove(self, peer: str, ticket: object) -> None:
         """Remove a request if it is still queued."""
         waiting = self._waiting.get(peer, {})
         waiting.pop(ticket, None)
@@ -65,9 +66,10 @@ class FairQueue:
 
 
 class UploadScheduler:
-    """An asyncio driver for FairQueue. `sent` counts the bytes granted."""
+    """An asyncio driver for FairQueue. `sent` counts the bytes granted. Peers of one `origin` share a turn."""
 
-    def __init__(self, rate: float | None = None) -> None:
+    def __init__(self, rate: float | None = None, origin: Callable[[PeerId], str] = str) -> None:
+        self._origin = origin
         self.sent = 0
         self.limited = rate is not None
         self._queue = FairQueue(rate)
@@ -81,12 +83,13 @@ class UploadScheduler:
     async def acquire(self, peer: PeerId, size: int) -> None:
         """Wait until `size` bytes may be sent to `peer`. Raises PeerBusyError."""
         ticket: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._queue.add(peer, size, ticket)
+        origin = BULK if peer == BULK else self._origin(peer)
+        self._queue.add(origin, size, ticket)
         try:
             self._serve()
             await ticket
         finally:
-            self._queue.remove(peer, ticket)
+            self._queue.remove(origin, ticket)
         self.sent += size
 
     def _serve(self) -> None:
