@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Self
+from unicodedata import ucd_3_2_0
 
 import msgspec
 from numpy.typing import NDArray
@@ -281,7 +282,8 @@ ELEMENTWISE: dict[Operator, _Signatures] = {
 
 
 def _is_valid_name(name: str) -> bool:
-    return 0 < len(name) <= MAX_NAME_LENGTH and name.isprintable()
+    # Not `isprintable`, which follows each Python's version of Unicode: validators must agree on what is valid.
+    return 0 < len(name) <= MAX_NAME_LENGTH and not any(ucd_3_2_0.category(each).startswith("C") for each in set(name))
 
 
 def _is_valid_shape(shape: Shape) -> bool:

@@ -48,6 +48,7 @@ def changed(*path, to):
         pytest.param(changed("outputs", "result", 2, to=[2**62, 1]), id="overflowing stride"),
         pytest.param(changed("nodes", 0, "shape", to=[2**20, 2**20]), id="huge"),
         pytest.param(changed("nodes", 0, "name", to="\x1b[2J"), id="control characters"),
+        pytest.param(changed("nodes", 0, "name", to="\U0001fae0"), id="a recent character"),
     ],
 )
 def test_an_invalid_graph_is_rejected(data):
