@@ -19,6 +19,7 @@ from hydra_node.datasets import images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import to_features
 from hydra_node.datasets.readers import archives, sources
+from hydra_node.datasets.readers.values import parse
 from tests.support.ipfs.datasets import create, named_values, picture, write_files
 from tests.support.systems import not_on_windows
 
@@ -344,3 +345,8 @@ def test_a_field_called_names_declares_no_classes(tmp_path):
     metadata = {"huggingface": json.dumps({"info": {"features": features}})}
     pq.write_table(pa.table(A | {"people": [{"names": "Ada"}] * 2}, metadata=metadata), tmp_path / "a.parquet")
     assert named_values(create(tmp_path / "a.parquet", drop=("people",))[0]) == A
+
+
+def test_a_long_run_of_digits_does_not_hang_the_reader():
+    almost_a_number = "1" * 200_000 + "x"  # in quadratic time, this would take over half an hour
+    assert parse(almost_a_number) == (almost_a_number, None)
