@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w+=:./\\-]+")
-# What PowerShell or cmd acts on even between double quotes. No way of escaping it suits both.
-_ACTIVE_ON_WINDOWS = re.compile(r"[$`\u201c-\u201e\r\n]|%(?!\Z)")
+# What PowerShell or cmd acts on even between double quotes, or what ends them. No way of escaping it suits both.
+_ACTIVE_ON_WINDOWS = re.compile(r'[$`"\u201c-\u201e\r\n]|%(?!\Z)|\\\Z')
 
 
 def prepare_streams() -> None:
@@ -57,7 +57,7 @@ def quote(argument: str | Path) -> str:
     if _PLAIN_ON_WINDOWS.fullmatch(text):
         return text
     text = _ACTIVE_ON_WINDOWS.sub(lambda found: f"<U+{ord(found[0]):04X}>", text)
-    return '"' + text.replace('"', '""') + '"'
+    return f'"{text}"'
 
 
 def shell_command(command: Iterable[str | Path]) -> str:

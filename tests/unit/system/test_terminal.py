@@ -45,8 +45,13 @@ def test_the_shell_reads_a_printed_command_as_it_was_meant() -> None:
     assert subprocess.check_output(command, shell=True).decode().strip() == str(arguments)
 
 
-@pytest.mark.parametrize("active", ["$(calc)", "`", "\u201d", "%CMDCMDLINE%", "\n"])
+@pytest.mark.parametrize("active", ["$(calc)", "`", "\u201d", "%CMDCMDLINE%", "\n", '" --invite'])
 def test_a_strangers_word_cannot_act_in_a_windows_shell(active: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terminal, "sys", SimpleNamespace(platform="win32"))
     assert active not in terminal.quote(f"city={active};calc")
     assert terminal.quote("city=Lagos +50%") == '"city=Lagos +50%"'
+
+
+def test_a_final_backslash_cannot_escape_the_closing_quote(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(terminal, "sys", SimpleNamespace(platform="win32"))
+    assert terminal.quote("a\\b c\\") == r'"a\b c<U+005C>"'
