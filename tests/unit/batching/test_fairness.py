@@ -1,5 +1,6 @@
 """Pay under the recorded noise of real processes, outliers and false reports."""
 
+import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
@@ -172,3 +173,17 @@ def test_false_reports_do_not_starve_honest_machines(
     machine = Machine(send=2.0 if lie is claims_link else 0.1)
     sizes, _ = job([machine] * honest + [replace(machine, lie=lie)] * liars, steps=60)
     assert sizes[:, :honest].mean(axis=0).min() >= 0.5 * SHARE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "policy", ["equal", pytest.param("rl", marks=pytest.mark.xfail(strict=True, reason="stated in the threat model"))]
+)
+def test_a_liar_who_excuses_its_delays_does_not_starve_honest_machines(policy: str) -> None:
+    pauses = itertools.cycle([0.0, 1e3])
+
+    def lie(report: Telemetry) -> Telemetry:
+        return replace(claims_speed_and_wait(report), overhead_seconds=report.overhead_seconds + next(pauses))
+
+    sizes, _ = job([Machine()] * 3 + [Machine(lie=lie)], policy=policy, steps=100)
+    assert sizes[:, :3].mean(axis=0).min() >= 0.5 * SHARE
