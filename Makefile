@@ -27,6 +27,9 @@ PYTEST = HYDRA_SEED=$(SEED) $(PY) -m pytest --hypothesis-seed=$(SEED)
 PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --junitxml=build/junit/$@.xml
 TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/unit benchmarks/tests
 SOURCES := node validator tests benchmarks harness examples scripts
+LINT := style layers types javascript
+# The longest part of the gate starts first.
+PARTS := python $(LINT) contracts
 RELEASE := build/release
 
 # Each file records that an environment is installed.
@@ -37,10 +40,11 @@ NODE := node_modules/.installed
 BROWNIE := .venv-contracts/.installed
 SLITHER := .venv-slither/.installed
 WINE := build/windows/.installed
+ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
 .PHONY: help demo demo-finetune test install lint verify test-attacks test-phones test-testnet chaos generate docs bench \
-	test-windows release clean _python _contracts _smoke _slow _schedules
+	test-windows test-arm release clean data _python $(LINT:%=_%) _contracts _smoke _slow _schedules
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -55,18 +59,11 @@ demo-finetune: $(RUNTIME) ## fine-tune a pretrained model as a paid job (MODEL=n
 
 # --- tests ------------------------------------------------------------------------------------------------------------
 
-# Integration tests often wait for other processes; the second job uses that time.
-test: install ## the gate: lint, types, unit and core integration tests, contracts on Ganache
-	$(MAKE) --jobs=2 _python lint _contracts
+test: install ## the gate: lint, types, unit and core integration tests, contracts on Ganache (PARTS=names runs fewer)
+	@$(PY) -m scripts.gate $(PARTS)
 
 lint: $(NODE) ## style, import layers and types, for Python and JavaScript
-	$(VENV)/bin/ruff check $(SOURCES)
-	$(VENV)/bin/ruff format --check $(SOURCES)
-	$(VENV)/bin/lint-imports --no-cache
-	$(VENV)/bin/mypy
-	$(WITH_NODE) node_modules/.bin/biome check --error-on-warnings
-	$(WITH_NODE) node_modules/.bin/tsc --project .
-	$(WITH_NODE) node_modules/.bin/tsc --project scripts
+	@$(MAKE) $(LINT:%=_%)
 
 ifneq ($(origin SEED),command line)
 verify: SEED := $(shell $(PYTHON) -c 'import random; print(random.randrange(2, 10**6))')
@@ -94,16 +91,34 @@ test-windows: $(WINE) ## under Wine: the unit tests, and a Windows trainer, cont
 		-m "not slow and not stress" tests/unit --ignore tests/unit/validator
 	$(PYTEST) tests/windows
 
+test-arm: $(ARM) ## under QEMU: train on an emulated ARM processor, and compare the bits (ARGS="-k small" needs no models)
+	$(PYTEST) -rPfEs -m stress tests/integration/compute/test_architectures.py $(ARGS)
+
 chaos: $(NODE) ## the demo under injected faults (SEED=n MINUTES=60)
 	HYDRA_MINUTES=$(MINUTES) $(PYTEST) -s -m stress tests/faults/demo/test_economy.py
 
-_python: $(NODE)
+_style:
+	$(VENV)/bin/ruff check $(SOURCES)
+	$(VENV)/bin/ruff format --check $(SOURCES)
+
+_layers:
+	$(VENV)/bin/lint-imports --no-cache
+
+_types:
+	$(VENV)/bin/mypy
+
+_javascript:
+	$(WITH_NODE) node_modules/.bin/biome check --error-on-warnings
+	$(WITH_NODE) node_modules/.bin/tsc --project .
+	$(WITH_NODE) node_modules/.bin/tsc --project scripts
+
+_python:
 	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/integration tests/unit benchmarks/tests
 
 # brownie's home is regenerated for each run, to pick a free port.
-_contracts: install
+_contracts:
 	$(PY) scripts/brownie_home.py
-	$(BROWNIE_TEST) tests/contracts --network hydra-test
+	$(BROWNIE_TEST) tests/contracts --network hydra-test --junitxml=build/junit/$@.xml
 
 # Slow tests wait for blocks and timeouts about half of the time, so three workers fit on two cores.
 _smoke _slow: WORKERS = 3
@@ -167,6 +182,10 @@ $(WINE): $(DEV) scripts/wine.sh
 	scripts/wine.sh
 	@touch $@
 
+$(ARM): $(DEV) scripts/arm.sh
+	scripts/arm.sh
+	@touch $@
+
 $(SLITHER): | $(PY)
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/python $(PIP_INSTALL) slither-analyzer==0.11.6
@@ -202,7 +221,10 @@ docs: $(DEV) ## build the documentation into build/site
 	NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict --quiet
 	@echo "open build/site/index.html"
 
-bench: $(NODE) $(OTHERS) ## run the benchmarks beside hivemind and torchft, and write build/benchmarks.md (ARGS=names)
+data: $(RUNTIME) ## download the public datasets of the benchmarks and slow tests into build/data
+	$(PY) -m scripts.fetch_data
+
+bench: $(NODE) $(OTHERS) ## after `make data`: run the benchmarks beside hivemind and torchft, and write build/benchmarks.md (ARGS=names)
 	HYDRA_OTHERS="$(CURDIR)/.venv-others/bin/python" $(PY) -m benchmarks $(ARGS)
 
 # Types are checked for the platforms that the tests do not run on. direct_url.json would put a local path into the SBOM.

@@ -3,7 +3,7 @@
     python -m benchmarks [NAME ...] [--list] [--results build] [--out build]
 
 Without names, all benchmarks run, which takes several hours. The report also includes earlier results that are still in
-the results directory. A benchmark is left out if its data is not in the directory that HYDRA_TEST_DATA names. For
+the results directory. A benchmark is left out if its data is missing; `make data` downloads it. For
 other options, run one by itself: `python -m benchmarks.NAME --help`.
 """
 
@@ -102,7 +102,7 @@ def run_all(benchmarks: Sequence[Benchmark], directory: Path) -> list[str]:
     for benchmark in benchmarks:
         missing = benchmark.missing_data()
         if missing:
-            print(f"{benchmark.name}: left out, because {data.VARIABLE} has no {', '.join(missing)}")
+            print(f"{benchmark.name}: left out, for lack of {', '.join(missing)}; run: make data")
             continue
         print(f"{benchmark.name}: {benchmark.measures}", flush=True)
         if not benchmark.run(directory):

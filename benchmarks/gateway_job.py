@@ -24,7 +24,7 @@ from benchmarks.support import result
 from examples.demo import workspace
 from examples.demo.cluster import NODE, STAKE, Cluster, Node
 from examples.demo.program import run
-from harness.data import SUPPORT_REQUESTS, VARIABLE, find
+from harness.data import SUPPORT_REQUESTS, find
 
 WAIT_SECONDS = 600
 WARM_UP_STEPS = 1  # after the browser's first accepted result
@@ -114,7 +114,7 @@ def main() -> None:
     parser.add_argument("--json", type=Path, default=Path("build/bench-gateway_job.json"), help="result file")
     arguments = parser.parse_args()
     if arguments.data is None or not shutil.which("chromium"):
-        parser.error(f"this needs chromium, and --data or {VARIABLE}")
+        parser.error("this needs chromium, and data: pass --data, or run `make data`")
     with workspace.locked(arguments.json) as folder:
         figures = run(measure(folder, arguments))
     for metric, value in figures.items():

@@ -72,7 +72,7 @@ from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.program import run as run_until_interrupted
 from examples.demo.screen import Screen
-from harness.data import PLAYS, SUPPORT_REQUESTS, VARIABLE, find
+from harness.data import PLAYS, SUPPORT_REQUESTS, find
 from harness.homes import Home, Homes, Public, relayed_bytes
 from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
@@ -430,7 +430,7 @@ def parse_arguments() -> argparse.Namespace:
     for case in arguments.case:
         option, path = ("--text", arguments.text) if case == "scratch" else ("--data", arguments.data)
         if path is None or not path.exists():
-            parser.error(f"{case} has no data; pass {option}, set {VARIABLE}, or choose another --case")
+            parser.error(f"{case} has no data; pass {option}, run `make data`, or choose another --case")
     return arguments
 
 

@@ -1,17 +1,24 @@
-"""Real datasets, which are not part of the repository."""
+"""Real datasets, which are not part of the repository. `make data` downloads them."""
 
 import os
 from pathlib import Path
 
 VARIABLE = "HYDRA_TEST_DATA"
 """Names the directory that holds the paths below."""
+DEFAULT_DIRECTORY = Path(__file__).resolve().parent.parent / "build" / "data"
 
 ANOMALIES = "adbench"
 """A folder of anomaly-detection sets, as NumPy archives with `X` and `y`."""
 CENSUS = "real/adult.csv.gz"
 """A table of people, with numbers, categories and gaps."""
+DIGIT_IMAGES = "mnist-t10k-images-idx3-ubyte.gz"
+"""MNIST's test set, in its own IDX format."""
+DIGIT_LABELS = "mnist-t10k-labels-idx1-ubyte.gz"
+"""The labels of `DIGIT_IMAGES`."""
 INTENTS = "real/clinc30.csv.gz"
 """Labeled texts on another topic than `SUPPORT_REQUESTS`."""
+MATH_PROBLEMS = "real/gsm8k_test.jsonl"
+"""Questions with worked answers."""
 PHOTOS = "real/grocery.tar.gz"
 """Photos, with one folder per class."""
 PLAYS = "tinyshakespeare.txt"
@@ -22,10 +29,12 @@ TWEETS = "hate_offensive_tweets.csv.gz"
 """Tweets that people labeled as hate speech, rude or neither (Davidson et al. 2017)."""
 
 
+def directory() -> Path:
+    """Return the directory of the datasets, which need not exist."""
+    return Path(os.environ.get(VARIABLE) or DEFAULT_DIRECTORY)
+
+
 def find(name: str) -> Path | None:
     """Return the path of a dataset, or None if this machine does not have it."""
-    directory = os.environ.get(VARIABLE)
-    if not directory:
-        return None
-    path = Path(directory, name)
+    path = directory() / name
     return path if path.exists() else None

@@ -40,4 +40,4 @@ def test_a_benchmark_without_its_data_is_left_out(
     monkeypatch.setenv(data.VARIABLE, str(tmp_path))
     needs_tables = [benchmark for benchmark in BENCHMARKS if benchmark.name == "data_quality"]
     assert run_all(needs_tables, tmp_path) == []
-    assert "left out, because HYDRA_TEST_DATA has no adbench" in capsys.readouterr().out
+    assert "left out, for lack of adbench; run: make data" in capsys.readouterr().out

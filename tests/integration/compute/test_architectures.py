@@ -3,7 +3,6 @@
 import json
 import os
 import platform
-import shlex
 import subprocess
 import sys
 
@@ -17,11 +16,11 @@ from tests.support.exact.comparison import distance, exact_gradient, torch_gradi
 from tests.support.hub import require_model
 from tests.support.paths import ROOT
 
-ARM_PYTHON = "HYDRA_ARM_PYTHON"
+ARM_PYTHON = ROOT / "build" / "arm" / "python"
 
 
-def digests(steps, names=(), *, device="cpu", threads=1, python=(sys.executable,), **environment):
-    command = [*python, "-m", architectures.__name__, str(steps), device, str(threads), *names]
+def digests(steps, names=(), *, device="cpu", threads=1, python=sys.executable, **environment):
+    command = [python, "-m", architectures.__name__, str(steps), device, str(threads), *names]
     return json.loads(subprocess.check_output(command, cwd=ROOT, env=os.environ | environment))
 
 
@@ -67,10 +66,10 @@ def test_100_steps_of_the_reference_give_that_digest_too(instructions):
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize(("steps", "names"), [(100, ARCHITECTURES), (2, PRETRAINED)], ids=["small", "pretrained"])
 def test_arm_gives_that_digest_too(steps, names):
-    if ARM_PYTHON not in os.environ:
-        pytest.skip(f"set {ARM_PYTHON} to a command that starts Python on ARM, for example under QEMU")
+    if not ARM_PYTHON.exists():
+        pytest.skip("there is no Python for ARM; run: make test-arm")
     for name in PRETRAINED.keys() & names:
         require_model(name)
     expected = digests(steps, names)
     print(expected)
-    assert digests(steps, names, python=shlex.split(os.environ[ARM_PYTHON])) == expected
+    assert digests(steps, names, python=ARM_PYTHON) == expected

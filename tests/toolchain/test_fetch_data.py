@@ -1,0 +1,120 @@
+"""`make data`, against a local server that stands in for the publishers."""
+
+import csv
+import gzip
+import hashlib
+import io
+import json
+import tarfile
+import threading
+import zipfile
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
+from pathlib import Path
+
+import pytest
+from PIL import Image
+
+from harness import data
+from scripts import fetch_data
+from scripts.fetch_data import DATASETS, Dataset, fetch_missing
+from tests.support.data import require_data
+
+BY_NAME = {dataset.name: dataset for dataset in DATASETS}
+Publish = Callable[[Dataset, list[bytes]], Dataset]
+
+
+@pytest.fixture
+def publish(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Publish]:
+    """Serve the files of a dataset, and return it with their local addresses."""
+    folder = tmp_path_factory.mktemp("published")
+    server = HTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=str(folder)))
+
+    def publish(dataset: Dataset, files: list[bytes]) -> Dataset:
+        names = [Path(url).name for url in dataset.urls]
+        for name, content in zip(names, files, strict=False):
+            (folder / name).write_bytes(content)
+        return replace(dataset, urls=[f"http://127.0.0.1:{server.server_port}/{name}" for name in names])
+
+    with server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        yield publish
+        server.shutdown()
+
+
+def content_of(path: Path) -> object:
+    if path.is_dir():
+        return {file.name: file.read_bytes() for file in path.iterdir()}
+    return gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
+
+
+def as_published(dataset: Dataset, copy: Path) -> list[bytes]:
+    """Undo the conversion of this machine's copy, and add rows that the conversion must drop."""
+    if copy.is_dir():
+        return [(copy / Path(url).name).read_bytes() for url in dataset.urls]
+    content = gzip.decompress(copy.read_bytes()) if dataset.compress else copy.read_bytes()
+    if not dataset.convert:
+        return [content]
+    _, *rows = csv.reader(io.StringIO(content.decode(), newline=""))
+    if dataset.name == data.CENSUS:
+        return ["\n".join(", ".join(cell or "?" for cell in row) for row in rows * 2).encode()]
+    if dataset.name == data.INTENTS:
+        labels = sorted({label for _, label in rows})
+        texts = {"val": rows[3000:3600], "train": [["hi", "greeting"], *rows[:3000]], "test": rows[3600:]}
+        domains = {"kitchen_and_dining": labels[:15], "auto_and_commute": labels[15:], "small_talk": ["greeting"]}
+        return [json.dumps(texts).encode(), json.dumps(domains).encode()]
+    table = io.StringIO()
+    csv.writer(table).writerows([["text", "category"], *rows])
+    return [table.getvalue().encode()]
+
+
+def test_every_dataset_has_a_source() -> None:
+    names = {value for name, value in vars(data).items() if name.isupper() and isinstance(value, str)}
+    assert names - {data.VARIABLE} == BY_NAME.keys()
+
+
+@pytest.mark.parametrize("name", [dataset.name for dataset in DATASETS if dataset.sha256])
+def test_the_result_is_what_the_benchmarks_read(name: str, publish: Publish, tmp_path: Path) -> None:
+    dataset, copy = BY_NAME[name], require_data(name)
+    assert fetch_missing([publish(dataset, as_published(dataset, copy))], tmp_path) == []
+    is_equal = content_of(tmp_path / name) == content_of(copy)  # a failure must not print the tweets
+    assert is_equal
+
+
+def test_photos_become_squares_in_a_folder_for_each_class(
+    publish: Publish, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fetch_data, "PHOTO_COUNT", 2)
+    repository = io.BytesIO()
+    with zipfile.ZipFile(repository, "w") as archive:
+        for folder in ("train/Fruit/Pear/Anjou", "test/Packages/Milk/Arla", "test/Fruit/Kiwi", "val/Fruit/Pear/Anjou"):
+            archive.mkdir(f"root/dataset/{folder}")
+            with archive.open(f"root/dataset/{folder}/1.jpg", "w") as file:
+                Image.new("RGB", (348, 464)).save(file, "JPEG")
+    assert fetch_missing([publish(BY_NAME[data.PHOTOS], [repository.getvalue()])], tmp_path) == []
+    with tarfile.open(tmp_path / data.PHOTOS, "r:gz") as photos:
+        sizes = {member.name: Image.open(photos.extractfile(member)).size for member in photos}
+    assert sizes == {"grocery/Milk/test_1.jpg": (128, 128), "grocery/Pear/train_1.jpg": (128, 128)}
+
+
+@pytest.mark.parametrize(
+    ("name", "files", "complaint"),
+    [
+        (data.PLAYS, [b"edited"], "has the digest"),
+        (data.PLAYS, [b"x" * 21], "too large"),
+        (data.ANOMALIES, [b"only the first"], "404"),
+        (data.INTENTS, [b"<html>", b"<html>"], "unexpected format"),
+        (data.PHOTOS, [b"<html>"], "unexpected format"),
+    ],
+)
+def test_a_bad_download_leaves_nothing_and_stops_no_other(
+    name: str, files: list[bytes], complaint: str, publish: Publish, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    bad = publish(replace(BY_NAME[name], max_bytes=20), files)
+    good = publish(Dataset("good", ["good"], hashlib.sha256(b"good").hexdigest()), [b"good"])
+    assert fetch_missing([bad, good], tmp_path) == [name]
+    assert complaint in capsys.readouterr().err
+    assert content_of(tmp_path) == {"good": b"good"}
+    assert fetch_missing([publish(good, [b"is not fetched again"])], tmp_path) == []
