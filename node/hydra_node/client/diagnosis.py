@@ -11,8 +11,9 @@ from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.amounts import format_coin
-from hydra_node.chain.contracts import beacon, requirements
+from hydra_node.chain.contracts import beacon, requirements, verification
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
@@ -147,10 +148,9 @@ def check_keys(folder: Path) -> str:
 
 
 def check_chain(client: ChainClient, session: Session) -> list[Finding]:
-    """Check what the endpoint offers, the clock skew and the wallet's balances."""
-    found = f"connected to chain {client.deployment.chain_id} with {len(client.deployment.addresses)} contracts"
+    """Check the contracts, what the endpoint offers, the clock skew and the wallet's balances."""
     return [
-        Finding("chain", found),
+        run_check("chain", partial(check_contracts, client.deployment)),
         run_check("history", partial(requirements.check_history, client)),
         run_check("logs", partial(requirements.check_log_ranges, client)),
         run_check("transactions", partial(requirements.check_transactions, client)),
@@ -158,6 +158,16 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
         run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
     ]
+
+
+def check_contracts(deployment: Deployment) -> str:
+    """Check that the contracts are this release's. Calls to those of another would revert without a reason."""
+    if not verification.is_of_this_release(deployment):
+        raise HydraError(
+            f"the contracts on chain {deployment.chain_id} are those of another release of Hydra",
+            remedy="install the release that this network uses, or join or start a network of this release",
+        )
+    return f"connected to chain {deployment.chain_id} with {len(deployment.addresses)} contracts"
 
 
 def check_balance(client: ChainClient, wallet: str, address: str) -> str:

@@ -10,9 +10,11 @@ from typing import Any
 
 import pytest
 
+from hydra_node import Client, Config
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.client.diagnosis import check_chain
 from hydra_node.devnet import network_file
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
@@ -65,6 +67,14 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
         "peers",
         "reachable",
     ]
+
+
+def test_doctor_notices_the_contracts_of_another_release(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    session = Client(Config(home=home, wallet="me")).session
+    chain = session.connect(signing=False)
+    assert not any(finding.problem for finding in check_chain(chain, session))
+    monkeypatch.setattr("hydra_node.chain.contracts.plan.addresses_of", lambda *_: {})  # as after a code change
+    assert any("another release" in finding.problem for finding in check_chain(chain, session))
 
 
 def test_doctor_suggests_funding_an_empty_wallet(hydra: Command) -> None:
