@@ -1,6 +1,7 @@
 """Text that passes between Hydra and the user's shell: standard streams, arguments, commands and hand-made files."""
 
 import codecs
+import errno
 import io
 import os
 import re
@@ -8,14 +9,30 @@ import shlex  # noqa: TID251  the only place that may assume a POSIX shell
 import sys
 from collections.abc import Iterable
 from pathlib import Path
+from typing import Any
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w+=:./\\-]+")
 # What PowerShell or cmd acts on even between double quotes, or what ends them. No way of escaping it suits both.
 _ACTIVE_ON_WINDOWS = re.compile(r'[$`"\u201c-\u201e\r\n]|%(?!\Z)|\\\Z')
 
 
+class _WindowsPipe(io.FileIO):
+    """Windows reports a pipe without a reader as an invalid argument. Typer and Rich end quietly only on EPIPE."""
+
+    def write(self, data: Any, /) -> int:
+        try:
+            return super().write(data)
+        except OSError as error:
+            if error.errno == errno.EINVAL:
+                raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from error
+            raise
+
+
 def prepare_streams() -> None:
     """Make sure that printing cannot fail on a character, or for lack of a console."""
+    if sys.platform == "win32" and sys.stdout is sys.__stdout__ and sys.stdout and not sys.stdout.isatty():
+        pipe = _WindowsPipe(sys.stdout.fileno(), "w", closefd=False)
+        sys.stdout = io.TextIOWrapper(io.BufferedWriter(pipe), encoding="utf-8", line_buffering=True)
     for name in ("stdout", "stderr"):
         stream = getattr(sys, name)
         if stream is None:  # pythonw.exe

@@ -1,5 +1,6 @@
 """What the shells of Windows hand to a program, and what they get back."""
 
+import errno
 import os
 import subprocess
 import sys
@@ -55,3 +56,19 @@ def test_a_strangers_word_cannot_act_in_a_windows_shell(active: str, monkeypatch
 def test_a_final_backslash_cannot_escape_the_closing_quote(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terminal, "sys", SimpleNamespace(platform="win32"))
     assert terminal.quote("a\\b c\\") == r'"a\b c<U+005C>"'
+
+
+def test_a_closed_pipe_is_the_error_on_which_typer_ends_quietly() -> None:
+    script = """
+import os
+from hydra_node.system import terminal
+terminal.prepare_streams()
+try:
+    print("unread", flush=True)
+except OSError as error:
+    os._exit(error.errno)
+"""
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "wb") as pipe:
+        assert subprocess.call(python_command("-c", script), stdout=pipe) == errno.EPIPE
