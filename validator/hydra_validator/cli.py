@@ -119,7 +119,8 @@ def score(
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
         lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
-        languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, scoring.language or ()).languages
+        declared = names.declared_languages(session, reference, dry_run.schema, scoring.language or ())
+        languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, declared).languages
         located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note, languages)
         dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.schema))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():

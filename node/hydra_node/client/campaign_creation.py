@@ -79,7 +79,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
-    languages = reference.note_unchecked(session.note, schema, examples, _as_tuple(request.languages)).languages
+    declared = names.declared_languages(session, request.reference, schema, _as_tuple(request.languages))
+    languages = reference.note_unchecked(session.note, schema, examples, declared).languages
     models = reference.locate_models(schema, request.encoder, request.language_model, session.note, languages)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
