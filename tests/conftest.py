@@ -2,6 +2,7 @@
 
 import gc
 import os
+from collections.abc import Generator
 
 import pytest
 
@@ -17,7 +18,14 @@ pytest.register_assert_rewrite("tests.support")
 pytest_plugins = ["pytester", "tests.support.tiers"]
 
 
-def pytest_collection_finish() -> None:
-    """Spare the garbage collector from rescanning torch and every other imported module throughout the run."""
-    gc.collect()
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Spare the garbage collector from rescanning torch and every other module, while they load and afterward."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(0)  # unlike `gc.disable`, this outlasts the loading of a command
+    try:
+        return (yield)
+    finally:
+        gc.set_threshold(*thresholds)
+        gc.collect()
+        gc.freeze()

@@ -29,6 +29,7 @@ def downloaded(tmp_path: Path) -> Iterator[Path]:
     assert not evidence.exists(), f"{evidence.read_text()} was imported from the current directory"
 
 
+@pytest.mark.smoke
 def test_daemons_run_nothing_from_the_folder_and_do_not_inherit_the_password(downloaded: Path, tmp_path: Path) -> None:
     home = tmp_path / "home"
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}

@@ -170,6 +170,7 @@ async def test_a_restarted_member_reveals_and_a_lazy_one_earns_nothing(scenario:
     assert [scenario.profit(each) for each in (a, b, lazy)] == [FEE // 3, FEE // 3, 0]
 
 
+@pytest.mark.smoke
 async def test_a_member_votes_while_other_jobs_occupy_every_shared_thread(scenario: Scenario) -> None:
     (member,), loop = scenario.stake("a"), asyncio.get_running_loop()
     form_committee(member, scenario.job)

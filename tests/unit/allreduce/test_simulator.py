@@ -29,7 +29,10 @@ from tests.simulators.allreduce.simulator import InvariantViolationError, Simula
 
 
 @pytest.mark.usefixtures("infrequent_gc")
-@pytest.mark.parametrize("block", [0, 1, *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 20))])
+@pytest.mark.parametrize(
+    "block",
+    [0, pytest.param(1, marks=pytest.mark.smoke), *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 20))],
+)
 def test_invariants_hold_under_fault_schedules(block: int) -> None:
     for seed in range(100 * block, 100 * block + 100):
         run(Schedule.draw(seed, max_peers=5))
@@ -456,8 +459,9 @@ def test_upload_times_inflated_by_loss_do_not_delay_repairs() -> None:
 # For rarely triggered bugs, start near a seed known to expose them.
 FIRST = {
     "no fence": 1,
-    "no vote adoption": 218,
-    "votes hidden from a new proposer": 218,
+    "no vote adoption": 224,
+    "votes hidden from a new proposer": 224,
+    "two leaders": 12,
     "votes after a restart": 565,
 }
 

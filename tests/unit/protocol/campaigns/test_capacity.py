@@ -46,7 +46,9 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
 
 def test_a_contributor_cannot_overrun_the_window_with_long_texts() -> None:
     schema = ItemSchema(modality="text", dtype="u1", shape=(20_000,), scale=1, classes=1)
-    letters = np.random.default_rng(1).choice(np.frombuffer(b"abcdefgh ", "u1"), (12, 20_000))
+    letters = np.random.default_rng(1).choice(np.frombuffer(b"abcdefgh ", "u1"), (13, 20_000))
+    first, *lot = [Item(row.tobytes(), 0) for row in letters]
+    fit_encoder(schema, Models(), [], 0).encode([first])  # pays for what a process loads only once
     started = time.thread_time()
-    fit_encoder(schema, Models(), [], 0).encode([Item(row.tobytes(), 0) for row in letters])
+    fit_encoder(schema, Models(), [], 0).encode(lot)
     assert Capacity(schema, 22, 1, 1200).window > 100 * (time.thread_time() - started)

@@ -68,6 +68,7 @@ def damaged(data: bytes, rng: random.Random) -> bytes:
     return bytes(changed[: rng.choice([None, None, None, rng.randrange(len(changed))])])
 
 
+@pytest.mark.smoke
 def test_no_mutated_accusation_names_anybody(job: RecordedJob) -> None:
     rng, step = random.Random(1), job.restart().train(2)[-1]
     file = job.ipfs.cat(Cid.parse(job.accuse(step.signed, step.before).cid))

@@ -30,6 +30,7 @@ def read_category(text: str) -> object:
 
 @pytest.mark.parametrize("read", [unicode.fold, personal_data.find, read_groups, read_category])
 def test_a_run_of_accents_stalls_nobody(read: Callable[[str], object]) -> None:
+    read("@a\u0301")  # pays for what a process loads only once
     started = time.thread_time()
     read("@a" + "\u0301" * 100_000 + "\u0316" * 100_000)
     assert time.thread_time() - started < 3, "sorting these as one run takes ten billion steps"

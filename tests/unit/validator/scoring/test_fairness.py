@@ -95,6 +95,7 @@ def shuffle_columns(rows: list[Row]) -> list[Row]:
     return [{name: draw.choice(rows)[name] for name in row} for row in rows]
 
 
+@pytest.mark.smoke
 def test_an_absent_group_is_paid_unless_its_rows_are_wrong(tables: Tables) -> None:
     reference, absent = patients(400, 1), patients(100, 3, region="south", height=162)
     typical, honest = tables.score(reference, patients(100, 2)), tables.score(reference, absent)
