@@ -16,7 +16,8 @@ is the L2 distance between the weights of `hydra` and `plain`, relative to how f
 
 With `--speed` there are no faults: two one-core trainers and a validator run a job that takes one core ten minutes.
 `seconds` and `cpu_seconds` of `hydra` run from `job create` to the export, and cover every process, the chain included.
-Those of `plain` cover loading, evaluating and training the model on one core, but not the imports.
+Those of `plain` cover loading and training the model on one core, but not the imports. Neither includes an evaluation.
+`benchmarks.support.uneven_texts` makes data whose lengths vary widely.
 
 With `--trainer` there is no chain. One thread takes ten steps (`--measured-steps`) of a default job, of which only
 `--lora`, `--batch`, `--micro-batch` and `--max-length` can be changed. `hydra/2` and `hydra/4` are the sums over two
@@ -59,7 +60,8 @@ PASSES = 5  # over each sample: the job, the baseline, audits, evaluation, and t
 AUDIT_RATE = 0.5  # the job has few steps, and the cheat must be caught in the first of them
 RESTART_SECONDS = 120
 UNITS = {"loss": "nats", "slashed": "HYDRA", "paid": "HYDRA"}
-MAX_CPU_RATIO = 1.75
+MAX_TIME_RATIO = 0.8
+MAX_CPU_RATIO = 1.5
 MAX_TRAINER_RATIO = 1.1
 MAX_SECONDS_BEFORE, MAX_SECONDS_AFTER = 45, 20
 
@@ -157,9 +159,10 @@ def check_speed(report: Report) -> None:
     hydra = report.stopwatch.figures()
     plain = {row["metric"]: row["median"] for row in report.rows if row["contender"] == "plain"}
     cpu_ratio = hydra["cpu_seconds"] / plain["cpu_seconds"]
-    report.add("hydra", time_ratio=hydra["seconds"] / plain["seconds"], cpu_ratio=cpu_ratio)
+    time_ratio = hydra["seconds"] / plain["seconds"]
+    report.add("hydra", time_ratio=time_ratio, cpu_ratio=cpu_ratio)
     report.checks |= {
-        "sooner than plain": hydra["seconds"] < plain["seconds"],
+        f"at most {MAX_TIME_RATIO} times the time": time_ratio <= MAX_TIME_RATIO,
         f"at most {MAX_CPU_RATIO} times the CPU time": cpu_ratio <= MAX_CPU_RATIO,
         f"first step within {MAX_SECONDS_BEFORE} s": hydra["seconds_to_first_step"] <= MAX_SECONDS_BEFORE,
         f"pay and export within {MAX_SECONDS_AFTER} s": hydra["seconds_after_last_step"] <= MAX_SECONDS_AFTER,
