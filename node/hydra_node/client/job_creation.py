@@ -52,7 +52,7 @@ from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
 from hydra_node.roles.sponsor.outcome import records
 from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import extras
-from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.allocator import collecting_rarely, release_freed_memory
 from hydra_node.system.filesystem import write_private
 
 if TYPE_CHECKING:  # these import torch, which a repeated or mistaken request should not wait for
@@ -133,7 +133,8 @@ class JobCreation:
 
     def _make_plan(self) -> tuple[Plan, Quote]:
         _ = self._sources, self._holdout  # a campaign is awaited in the caller's thread, where Ctrl-C arrives
-        return self.session.run(self._plan)
+        with collecting_rarely():
+            return self.session.run(self._plan)
 
     @property
     def _has_module(self) -> bool:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD, _ARENA_MAX = -1, -3, -8
 """Parameters of `mallopt`, from glibc's malloc.h."""
+_RARE_COLLECTION_OBJECTS = 200_000  # some tens of megabytes
 
 
 def retain_freed_memory() -> None:
@@ -35,6 +36,21 @@ def release_freed_memory() -> None:
     gc.collect()
     if sys.platform == "linux" and hasattr(ctypes.CDLL(None), "malloc_trim"):
         ctypes.CDLL(None).malloc_trim(0)
+
+
+@contextlib.contextmanager
+def collecting_rarely() -> Iterator[None]:
+    """Look for reference cycles less often while work creates many lasting objects, as imports and traces do.
+
+    At the usual rate, Python scans all of torch and transformers again and again, for a sixth of the time.
+    """
+    usual = gc.get_threshold()
+    gc.set_threshold(_RARE_COLLECTION_OBJECTS)
+    try:
+        yield
+    finally:
+        if usual[0] != _RARE_COLLECTION_OBJECTS:  # or the context of another thread restores it
+            gc.set_threshold(*usual)
 
 
 @contextlib.contextmanager

@@ -63,6 +63,15 @@ async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Pat
         assert hanging.cancelled() and not psutil.pid_exists(child)
 
 
+def test_at_most_one_child_starts_in_advance_and_it_takes_the_next_call() -> None:
+    before = set(psutil.Process().children())
+    for _ in range(2):
+        process.start_in_advance(hostile.__name__)
+    [started] = set(psutil.Process().children()) - before
+    process.call_once(partial(hostile.process_id), AMPLE)
+    assert not started.is_running()
+
+
 def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("HYDRA_PASSWORD", "HYDRA_PASSWORD_FILE", "HYDRA_RPC", "HF_TOKEN"):
         monkeypatch.setenv(name, "secret")

@@ -22,6 +22,7 @@ from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
+from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
@@ -96,8 +97,7 @@ class Progress(NamedTuple):
 
 def working_bytes(setting: Setting) -> int:
     """Validate the graphs, and return `profiler.working_bytes`. Raises HydraError."""
-    with setting.store.connect() as ipfs:
-        return profiler.working_bytes(open_program(ipfs, setting.spec))
+    return profiler.working_bytes(_open_program(setting))
 
 
 def rehearse(setting: Setting, window: int) -> float:
@@ -113,8 +113,14 @@ def rehearse(setting: Setting, window: int) -> float:
         return profiler.measure(_build_model(job, setting.device), job.samples)
 
 
+@functools.lru_cache(maxsize=1)
+def _open_program(setting: Setting) -> Program:
+    """Checking and planning the graphs takes seconds, and the child that has tried a job usually goes on with it."""
+    return open_program(setting.store.connect(), setting.spec)
+
+
 def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
-    program = open_program(ipfs, setting.spec)
+    program = _open_program(setting)
     terms = msgspec.json.decode(setting.terms, type=TrainingTerms)
     return TrainingJob(setting.job_id, program, terms, *open_samples(ipfs, program).split(setting.spec))
 

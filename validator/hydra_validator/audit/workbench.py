@@ -30,7 +30,7 @@ from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
 from hydra_validator.audit import sandboxed
 from hydra_validator.committee.files import read_chunks
 from hydra_validator.committee.judge import Services, UnsuitableJobError
@@ -90,6 +90,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
         ceilings = await loop.run_in_executor(thread, lambda: services.watch.client.ceilings)
         size = await loop.run_in_executor(thread, input_bytes, services.host.ipfs, spec)
         estimate.check_ceilings(ceilings, spec, size)
+        start_in_advance(sandboxed.__name__)
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")

@@ -1,6 +1,8 @@
 """CLI entry point: `--version`, error reporting and exit status."""
 
+import atexit
 import errno
+import gc
 import os
 import signal
 import sys
@@ -44,6 +46,7 @@ def program(group: type[TyperGroup] = TyperGroup) -> Commands:
 def run(app: typer.Typer, name: str) -> None:
     """Run `app` with the user's settings. On a HydraError or file error, print one line to stderr and exit with 2."""
     allocator.retain_freed_memory()
+    atexit.register(gc.freeze)  # or the exit spends seconds looking for garbage in the imported libraries
     processes.protect_descendants()
     password.withhold_from_descendants()
     terminal.prepare_streams()

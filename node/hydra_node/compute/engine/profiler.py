@@ -4,7 +4,7 @@ import math
 import sys
 import time
 import timeit
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import numpy as np
@@ -25,6 +25,7 @@ from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_coun
 from hydra_node.errors import HydraError
 
 MAX_TYPICAL_BATCH = 256  # a larger one has hardly less padding
+TYPICAL_SAMPLES = 128  # whose lengths stand for those of the dataset
 MEASURE_SECONDS = 0.5
 TYPICAL_TRAINERS = 4
 COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
@@ -148,12 +149,18 @@ def measure(model: Model, samples: SampleSource, cpu_limit: float = 1.0) -> floa
         busy = max(time.perf_counter() - started, throttled)
         if busy >= MEASURE_SECONDS / 2 or count >= largest:
             busy *= max(1.0, _hidden_work(model.program, batch) / COST_TOLERANCE)
-            if spec.browsers and len(model.program.manifest.buckets) > 1:
-                # Such a job has shapes only for large batches, so the few samples that were timed are mostly padding.
-                typical = draw(min(_typical_inner_batch(spec), MAX_TYPICAL_BATCH))
-                busy *= _cost_per_sample(model.program, typical) / _cost_per_sample(model.program, batch)
+            if len(model.program.manifest.buckets) > 1:
+                # The few samples that were timed may be unusually long or short, or mostly padding.
+                busy *= _typical_cost(model.program, draw) / _cost_per_sample(model.program, batch)
             return 1 / max(busy / count + overhead, 1e-9)
         count = min(2 * count, largest)
+
+
+def _typical_cost(program: ProgramLayout, draw: Callable[[int], Samples]) -> float:
+    """Return the mean stated cost of a sample in a trainer's local batches, given a source of random samples."""
+    size = min(_typical_inner_batch(program.spec), MAX_TYPICAL_BATCH)
+    costs = [_cost_per_sample(program, draw(size)) for _ in range(math.ceil(TYPICAL_SAMPLES / size))]
+    return sum(costs) / len(costs)
 
 
 def _cost_per_sample(program: ProgramLayout, batch: Samples) -> float:

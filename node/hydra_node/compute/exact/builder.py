@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import functools
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -16,6 +17,7 @@ from hydra_node.errors import UnsupportedModelError
 
 _INT32 = np.iinfo(np.int32)
 _INT64_EXTREME = 2**62
+_CACHED_SHAPES = 1024  # the layers of a model repeat the same few, thousands of times
 
 
 class UnsupportedOperatorError(UnsupportedModelError):
@@ -42,6 +44,16 @@ def kind_of(operand: Operand) -> ValueKind:
     if isinstance(operand, bool):
         return ValueKind.BOOL
     return ValueKind.INT if isinstance(operand, int) else ValueKind.FLOAT
+
+
+@functools.lru_cache(maxsize=_CACHED_SHAPES)
+def _canonical_strides(shape: Shape, strides: tuple[int, ...]) -> tuple[int, ...]:
+    return tuple(stride if length > 1 else 0 for length, stride in zip(shape, strides, strict=True))
+
+
+@functools.lru_cache(maxsize=_CACHED_SHAPES)
+def _dense_strides(shape: Shape) -> tuple[int, ...]:
+    return _canonical_strides(shape, contiguous_strides(shape))
 
 
 class Builder:
@@ -71,7 +83,7 @@ class Builder:
             index = self._shared.setdefault(node, index)
         if index == len(self.nodes):
             self.nodes.append(node)
-        return Value(self, View(index, (), (), 0), kind).strided(shape, contiguous_strides(shape))
+        return Value(self, View(index, shape, _dense_strides(shape), 0), kind)
 
     def input(self, name: str, kind: ValueKind, shape: Shape) -> Value:
         """Return an array that is passed by name when the graph runs."""
@@ -146,7 +158,7 @@ class Value:
 
     def strided(self, shape: Sequence[int], strides: Sequence[int], offset: int = 0) -> Value:
         """Return another view of the same node, `offset` elements further on."""
-        canonical = tuple(stride if length > 1 else 0 for length, stride in zip(shape, strides, strict=True))
+        canonical = _canonical_strides(tuple(shape), tuple(strides))
         return Value(self.builder, View(self.view.node, tuple(shape), canonical, self.view.offset + offset), self.kind)
 
     def permute(self, axes: Sequence[int]) -> Value:

@@ -8,6 +8,7 @@ a flag, and installs them a second time if only the flag is reset.
 import contextlib
 from collections import deque
 from collections.abc import Iterator
+from itertools import chain
 from types import ModuleType
 from typing import Any
 
@@ -16,6 +17,8 @@ from torch import Tensor, nn
 from hydra_node.errors import UnsupportedModelError
 
 _Container = dict[Any, Any] | list[Any] | set[Any] | deque[Any]
+_COLLECTIONS = (dict, list, set, deque, tuple)
+_PLAIN_TYPES = frozenset({str, bool, int, float, type(None)})
 
 
 @contextlib.contextmanager
@@ -31,8 +34,7 @@ def preserved(module: nn.Module) -> Iterator[None]:
     if any(map(nn.parameter.is_lazy, tensors)):
         raise UnsupportedModelError("a lazy layer of the model has no weights yet", remedy="run the model once first")
     with contextlib.ExitStack() as undo:
-        for container in _containers(module):
-            undo.callback(_refill, container, _contents(container))
+        undo.callback(_refill_all, [(container, _contents(container)) for container in _containers(module)])
         for tensor in tensors:
             undo.callback(_reset, tensor, tensor.data, tensor.requires_grad, dict(tensor._backward_hooks or {}))
         for buffer in module.buffers():
@@ -49,24 +51,31 @@ def _containers(module: nn.Module) -> Iterator[_Container]:
     pending: list[tuple[Any, bool]] = [(module, True)]
     while pending:
         value, is_held_by_layer = pending.pop()
-        if id(value) in seen or isinstance(value, Tensor | type | ModuleType):
+        if id(value) in seen:
             continue
         seen.add(id(value))
-        if isinstance(value, dict | list | set | deque | tuple):
-            pending += [(each, is_held_by_layer) for each in _contents(value)]
+        if isinstance(value, _COLLECTIONS):
+            if value:  # each layer has a dozen empty tables of hooks
+                pending += [(each, is_held_by_layer) for each in _contents(value) if type(each) not in _PLAIN_TYPES]
             if not isinstance(value, tuple):
                 yield value
         elif isinstance(value, nn.Module):
             pending.append((vars(value), True))
-        elif is_held_by_layer and hasattr(value, "__dict__"):
+        elif is_held_by_layer and not isinstance(value, Tensor | type | ModuleType) and hasattr(value, "__dict__"):
             pending.append((vars(value), False))
 
 
 def _contents(container: _Container | tuple[Any, ...]) -> list[Any]:
     """Return the elements. Those of a dictionary are its keys and values in turn."""
     if isinstance(container, dict):
-        return [each for item in container.items() for each in item]
+        return list(chain.from_iterable(container.items()))
     return list(container)
+
+
+def _refill_all(saved: list[tuple[_Container, list[Any]]]) -> None:
+    for container, contents in reversed(saved):
+        if container or contents:
+            _refill(container, contents)
 
 
 def _refill(container: _Container, contents: list[Any]) -> None:

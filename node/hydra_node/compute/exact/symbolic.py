@@ -6,6 +6,8 @@ like its forward pass.
 
 from __future__ import annotations
 
+import functools
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -21,7 +23,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from hydra_node.compute.exact import execution
 from hydra_node.compute.exact.attention import chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
-from hydra_node.compute.exact.graph import Array, contiguous_strides
+from hydra_node.compute.exact.graph import Array, Shape, contiguous_strides
 from hydra_node.compute.exact.lowering import FACTORIES, OPERATORS, VIEWS
 from hydra_node.compute.exact.lowering.indexing import write_rows, write_strided
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
@@ -75,6 +77,13 @@ def to_frozen(tensor: Tensor) -> Frozen:
     return CompactWeight.of_halves(encoding, np.require(bits, requirements=_LAYOUT).view(encoding.code_type))
 
 
+@functools.lru_cache(maxsize=256)  # every layer repeats the same few
+def _dense_layout(shape: Shape, order: tuple[int, ...]) -> Value:
+    """Return the position in memory of each element of a tensor whose axes are stored in the given order."""
+    positions = Builder().range(math.prod(shape))
+    return positions.reshape([shape[axis] for axis in order]).unpermute(order)
+
+
 class _Cell:
     """The current content of a tensor. Graphs are immutable, so an in-place operator replaces the content.
 
@@ -86,7 +95,7 @@ class _Cell:
         order = list(range(value.rank))
         if like is not None:
             order = like.layout.memory_order(order)
-        self.layout: Value = Builder().range(value.view.size).reshape(value.permute(order).shape).unpermute(order)
+        self.layout: Value = _dense_layout(value.shape, tuple(order))
         self._value = value
         self._writable = writable
 
@@ -215,8 +224,7 @@ class Recorder(TorchDispatchMode):
     ) -> Any:
         kwargs = kwargs or {}
         # torch omits trailing arguments that have their default value, and overloads differ in their defaults.
-        omitted = [each for each in func._schema.arguments[len(args) :] if not each.kwarg_only]
-        args = (*args, *(each.default_value for each in omitted))
+        args = (*args, *_positional_defaults(func)[len(args) :])
         name = func.overloadpacket.__name__
         if kwargs.get("generator") is not None:
             raise UnsupportedOperatorError(
@@ -225,7 +233,7 @@ class Recorder(TorchDispatchMode):
             )
         if name == "_local_scalar_dense":
             return self._evaluate(self.value(args[0]))
-        if func.namespace == "aten" and not any(each.is_out for each in func._schema.arguments):
+        if func.namespace == "aten" and not _has_out(func):
             if name.endswith("_") and not name.endswith("__"):
                 return self._apply_in_place(func, args, kwargs)
             if name in VIEWS or name in FACTORIES or name in self._operators:
@@ -372,11 +380,21 @@ class _UnknownValueError(UnsupportedOperatorError):
 
 class _MissingOperatorError(UnsupportedOperatorError):
     def __init__(self, operator: OpOverload) -> None:
-        variant = " with out=" if any(each.is_out for each in operator._schema.arguments) else ""
+        variant = " with out=" if _has_out(operator) else ""
         super().__init__(
             f"the model uses the operator {operator.overloadpacket}{variant}, which exact arithmetic lacks",
             remedy="express it with other operators, or choose another model",
         )
+
+
+@functools.cache  # reading a schema takes as long as recording its operator
+def _positional_defaults(func: OpOverload) -> tuple[Any, ...]:
+    return tuple(each.default_value for each in func._schema.arguments if not each.kwarg_only)
+
+
+@functools.cache
+def _has_out(func: OpOverload) -> bool:
+    return any(each.is_out for each in func._schema.arguments)
 
 
 def _layout_source(func: OpOverload, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _Cell | None:

@@ -6,7 +6,7 @@ int32 keys (B,) that seed each sample's dropout.
 
 import contextlib
 import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -29,11 +29,13 @@ __all__ = [
     "Loss",
     "Traced",
     "UnsupportedOperatorError",
+    "named_scores",
     "per_sample_losses",
     "state",
     "state_tensors",
     "trace_forward",
     "trace_gradient",
+    "trace_gradient_and_scores",
     "unfused",
 ]
 
@@ -80,6 +82,14 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
         UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
         UnsupportedModelError: The loss has the wrong shape, or does not depend on a trainable parameter.
     """
+    gradient, _ = trace_gradient_and_scores(module, loss, batch, names=())
+    return gradient
+
+
+def trace_gradient_and_scores(
+    module: nn.Module, loss: Loss, batch: Batch, names: Sequence[str]
+) -> tuple[Traced, Traced]:
+    """Return `trace_gradient`, and from the same recording a graph of the loss's results that have these `names`."""
     trainable = {name: tensor for name, tensor in state_tensors(module).items() if tensor.requires_grad}
     for name, parameter in trainable.items():
         if parameter.dtype is not torch.float32:
@@ -88,7 +98,9 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
     like_weights = torch.empty(samples)
     builder = Builder()
     with _recording(builder, module, batch) as (recorder, inputs), torch.enable_grad():
-        losses = per_sample_losses(loss(module, inputs), samples)
+        result = loss(module, inputs)
+        losses = per_sample_losses(result, samples)
+        scores = {name: recorder.value(score) for name, score in named_scores(result, names).items()}
         if not losses.requires_grad:
             raise UnsupportedModelError("the loss does not depend on any parameter that requires grad")
         total = (losses * recorder.input("weight", like_weights)).sum()
@@ -97,7 +109,7 @@ def trace_gradient(module: nn.Module, loss: Loss, batch: Batch) -> Traced:
         for (name, parameter), gradient in zip(trainable.items(), gradients, strict=True):
             value = recorder.value(torch.zeros_like(parameter) if gradient is None else gradient)
             outputs["gradient/" + name.removeprefix("state/")] = value
-    return _finish(builder, outputs)
+    return _finish(builder, outputs), _finish(builder, scores)
 
 
 def trace_forward(module: nn.Module, function: Callable[[Any, Any], Mapping[str, Tensor]], batch: Batch) -> Traced:
@@ -135,6 +147,12 @@ def per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Te
             remedy='pass reduction="none", and sum over all axes but the first',
         )
     return losses
+
+
+def named_scores(result: Tensor | Mapping[str, Tensor], names: Sequence[str]) -> dict[str, Tensor]:
+    """Return those of `names` that the result of a `Loss` has. A single tensor is the "loss"."""
+    scores = {"loss": result} if isinstance(result, Tensor) else result
+    return {name: scores[name] for name in names if name in scores}
 
 
 def _finish(builder: Builder, outputs: Mapping[str, Value]) -> Traced:

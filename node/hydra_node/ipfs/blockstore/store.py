@@ -128,12 +128,13 @@ class BlockStore:
         staged = {path: self._tmp / secrets.token_hex(8) for path in files}
         try:
             with ThreadPoolExecutor(_WRITERS, "sync") as writers:  # disks merge concurrent syncs
-                list(writers.map(_write_durably, staged.values(), files.values()))
+                for_each = writers.map if len(files) > 1 else map  # threads cost more than one block's write
+                list(for_each(_write_durably, staged.values(), files.values()))
                 with self._locked():
                     self._check_quota(files)
                     for path, temporary in staged.items():
                         _install(temporary, path, files[path])
-                list(writers.map(filesystem.sync_directory, {self._blocks, *(path.parent for path in files)}))
+                list(for_each(filesystem.sync_directory, {self._blocks, *(path.parent for path in files)}))
         finally:
             for temporary in staged.values():
                 filesystem.discard(temporary)

@@ -1,6 +1,6 @@
 """Choose the shapes in which a job computes its micro-batches, by simulating its trainers' local batches.
 
-A graph has a fixed shape, and padding costs as much as text. More shapes waste less, but each costs two traces, and
+A graph has a fixed shape, and padding costs as much as text. More shapes waste less, but each costs a trace, and
 every machine downloads and validates its graphs. Larger shapes are harder to fill, but each micro-batch has an
 overhead. `choose_buckets` weighs these against each other.
 """
@@ -19,9 +19,11 @@ from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, NO_SEQUENCES, Bu
 from hydra_node.roles.sponsor.memory_plan import JOB_SHARE, QUANTIZING_OPERATIONS
 
 FEW_BUCKETS, MANY_BUCKETS = 6, 16
-TRACED_TENSORS = 2400  # parameter tensors times buckets, which take some tens of seconds to trace
+TRACED_TENSORS = 4200  # parameter tensors times buckets, which take some tens of seconds to trace
 SMALL_MODEL_PARAMETERS = 1_000_000  # below which tracing takes longer than any padding that it could save
-MIN_BUCKET_SAVING = 0.005  # of a trainer's time
+MIN_BUCKET_SAVING, AMPLE_BUCKET_SAVING = 0.005, 0.05  # of a trainer's time
+PREPARING_PARAMETER_TOKENS = 2e8
+"""Training, in parameters times tokens, that takes as long as all machines need to prepare one tensor of a bucket."""
 MIN_LENGTH = 8  # a convolution or a pooling layer may need a few elements
 SIMULATED_SAMPLES = 4096
 MAX_SIMULATED_SHARE = 128  # larger local batches fill the same shapes
@@ -64,6 +66,23 @@ def affordable_buckets(module: nn.Module) -> int:
     return max(FEW_BUCKETS, min(MANY_BUCKETS, TRACED_TENSORS // len(sizes)))
 
 
+def worthwhile_saving(module: nn.Module, lengths: Counter[int], samples: float) -> float:
+    """Return the part of a trainer's time that a bucket must save, to make up for delaying the first step.
+
+    Args:
+        module: The model.
+        lengths: The number of samples of each length; not empty.
+        samples: How many one trainer computes in the whole job.
+    """
+    sizes = [each.numel() for each in module.parameters()]
+    if sum(sizes) < SMALL_MODEL_PARAMETERS:
+        return MIN_BUCKET_SAVING  # its few buckets delay nothing noticeably
+    mean_length = sum(length * count for length, count in lengths.items()) / lengths.total()
+    training = sum(sizes) * max(1, mean_length) * samples
+    preparing = PREPARING_PARAMETER_TOKENS * len(sizes)
+    return min(AMPLE_BUCKET_SAVING, max(MIN_BUCKET_SAVING, preparing / training))
+
+
 def fixed_shape_bucket(
     feeds: Sequence[Feed], share: float, rows: int | None = None, row_limit: int = MAX_MICRO_BATCH
 ) -> Bucket:
@@ -89,6 +108,7 @@ def choose_buckets(
     *,
     overhead: int,
     max_buckets: int,
+    min_saving: float = MIN_BUCKET_SAVING,
     max_rows: int | None = None,
     row_limit: int = MAX_MICRO_BATCH,
 ) -> list[Bucket]:
@@ -101,6 +121,7 @@ def choose_buckets(
         share: The samples of one trainer in one optimizer step, if the job has as few trainers as it allows.
         overhead: The result of `overhead_tokens`.
         max_buckets: The result of `affordable_buckets`.
+        min_saving: The result of `worthwhile_saving`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
         row_limit: A further limit on that default.
 
@@ -126,7 +147,7 @@ def choose_buckets(
         trial, trial_cost = with_best_addition(chosen)
         for _ in range(len(trial)):
             trial, trial_cost = with_best_addition(trial[1:])  # replaces the oldest choice
-        if trial_cost > (1 - MIN_BUCKET_SAVING) * cost:
+        if trial_cost > (1 - min_saving) * cost:
             break
         chosen, cost = trial, trial_cost
     return sorted(chosen, key=lambda bucket: bucket.length)

@@ -82,23 +82,27 @@ def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets:
     trainable, frozen = tracing.state(module)
     if not trainable:
         raise UnsupportedModelError("the model has no parameter that requires grad", remedy="unfreeze some layers")
-
-    def scores(model: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
-        result = loss(model, batch)
-        if isinstance(result, Tensor):
-            return {"loss": result}
-        return {name: result[name] for name in SCORES if name in result}
-
     graphs = {}
     for bucket in buckets:
         batch = _placeholder_batch(feeds, bucket.rows, bucket.length)
-        gradient = tracing.trace_gradient(module, loss, batch)
-        with preserved(module):
-            module.eval()
-            evaluation = tracing.trace_forward(module, scores, batch)
+        gradient, evaluation = _trace_bucket(module, loss, batch)
         graphs[bucket.length] = Graphs(gradient.graph, evaluation.graph)
         frozen |= gradient.constants | evaluation.constants
     return TracedProgram(feeds, buckets, graphs, trainable, frozen, _hidden_weights(module))
+
+
+def _trace_bucket(module: nn.Module, loss: tracing.Loss, batch: tracing.Batch) -> tuple[tracing.Traced, tracing.Traced]:
+    """Return the gradient and the evaluation. A module that trains in eval mode needs only one recording for both."""
+    if not any(layer.training for layer in module.modules()):
+        return tracing.trace_gradient_and_scores(module, loss, batch, SCORES)
+
+    def scores(model: nn.Module, inputs: tracing.Batch) -> dict[str, Tensor]:
+        return tracing.named_scores(loss(model, inputs), SCORES)
+
+    gradient = tracing.trace_gradient(module, loss, batch)
+    with preserved(module):
+        module.eval()
+        return gradient, tracing.trace_forward(module, scores, batch)
 
 
 def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[str, Tensor]:

@@ -174,6 +174,7 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         share,
         overhead=overhead,
         max_buckets=affordable,
+        min_saving=buckets.worthwhile_saving(drafted.module, drafted.lengths, share * drafted.schedule["steps"]),
         max_rows=options.micro_batch,
         row_limit=row_limit,
     )

@@ -2,6 +2,7 @@
 
 import contextlib
 import faulthandler
+import importlib
 import os
 import pkgutil
 import sys
@@ -18,13 +19,16 @@ from hydra_node.system.sandbox import wire
 _GRACE_SECONDS = 10
 
 
-def main(parent: int) -> None:
+def main(parent: int, modules: list[str]) -> None:
     _confine(parent)
     allocator.retain_freed_memory()
     logs.configure("warning", sys.stderr)
     # Whatever a library prints must not end up among the replies.
     replies = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+    with allocator.without_garbage_collection():
+        for module in modules:
+            importlib.import_module(module)
     with contextlib.suppress(EOFError, BrokenPipeError):  # the parent has ended
         while True:
             _serve_one(replies)
@@ -57,7 +61,8 @@ def _confine(parent: int) -> None:
 
 def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) -> wire.Outcome:
     try:
-        function = pkgutil.resolve_name(request.function)
+        with allocator.collecting_rarely():
+            function = pkgutil.resolve_name(request.function)
         types = wire.annotations_of(function)
         arguments = {name: wire.decode(value, types[name], given) for name, value in request.arguments.items()}
         return wire.Returned(wire.encode(function(**arguments), returned))
@@ -68,4 +73,4 @@ def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) ->
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]))
+    main(int(sys.argv[1]), sys.argv[2:])

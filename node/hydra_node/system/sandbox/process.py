@@ -91,9 +91,9 @@ class Child:
         self._calling = threading.Lock()
 
     @classmethod
-    def start(cls) -> Self:
-        """Start a process whose environment holds no secrets."""
-        command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()))
+    def start(cls, *modules: str) -> Self:
+        """Start a process whose environment holds no secrets. It imports `modules` before its first call."""
+        command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()), *modules)
         environment = _environment()
         threads = ThreadPoolExecutor(2, "sandbox")
         # Linux kills the child with the thread that started it, and the caller's may end too soon.
@@ -251,6 +251,12 @@ class Sandbox:
 
     def __exit__(self, *_: object) -> None:
         self.close()
+
+
+def start_in_advance(*modules: str) -> None:
+    """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
+    if not _idle:
+        _idle.append(Child.start(*modules))
 
 
 def call_once(call: partial[T], limits: CallLimits) -> T:

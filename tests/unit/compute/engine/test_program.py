@@ -140,10 +140,10 @@ def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkey
     assert speed <= 4.01 * 3 / 1000
 
 
-def test_the_large_shapes_of_a_job_for_browsers_do_not_make_it_look_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_shapes_do_not_make_a_job_look_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     """The timing ends after one sample, which takes as long as the 16 that fill a micro-batch."""
     program = with_buckets(Bucket(length=4, rows=16, cost=10), Bucket(length=8, rows=1, cost=20))
-    program = with_spec(program, global_batch=256, min_trainers=1, browsers=True)
+    program = with_spec(program, global_batch=256, min_trainers=1)
     clock = 0.0
 
     def gradient(samples: Samples) -> None:

@@ -17,6 +17,7 @@ from hydra_node.roles.sponsor.buckets import (
     fixed_shape_bucket,
     frequencies,
     overhead_tokens,
+    worthwhile_saving,
 )
 
 PHOTO = [Feed(name="input", dtype="float32", shape=(3, 224, 224))]
@@ -76,12 +77,22 @@ def test_micro_batches_are_larger_if_all_weights_train_or_cannot_be_cached() -> 
     assert np.mean([bucket.rows for bucket in small]) < np.mean([bucket.rows for bucket in large])
 
 
+def test_a_short_job_waits_for_fewer_buckets_than_a_long_one() -> None:
+    model = nn.Linear(2000, 2000, device="meta")
+    lengths = Counter(range(8, 64))
+    short, long = (
+        choose_buckets(lengths, 2, overhead=8, max_buckets=8, min_saving=worthwhile_saving(model, lengths, samples))
+        for samples in (10, 10**6)
+    )
+    assert 1 < len(short) < len(long)
+
+
 def test_only_models_that_are_quick_to_trace_and_slow_to_train_get_many_buckets() -> None:
     def model(layers: int, width: int) -> nn.Module:
         return nn.Sequential(*(nn.Linear(width, width, device="meta") for _ in range(layers)))
 
     assert affordable_buckets(model(10, 1000)) == MANY_BUCKETS
-    assert affordable_buckets(model(300, 1000)) == affordable_buckets(model(10, 10)) == FEW_BUCKETS
+    assert affordable_buckets(model(400, 1000)) == affordable_buckets(model(10, 10)) == FEW_BUCKETS
 
 
 @pytest.mark.parametrize(
