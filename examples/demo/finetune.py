@@ -129,7 +129,8 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         # Planning occupies one core, so another is free for this slow import.
         await asyncio.gather(cluster.open_job(*options), asyncio.to_thread(importlib.import_module, "peft"))
         outcome = await cluster.finish()
-        screen.stage("exporting and evaluating the model")
+        screen.stage("evaluating and exporting the model")
+        await cluster.command("job", "evaluate", str(outcome.job), "--validation")
         read = partial(_compare, folder, is_bundled=not data)
         outputs = await finetune_job.export_and_read(cluster, outcome, read)
     return {

@@ -311,10 +311,16 @@ class ModelPinned(Event, frozen=True):
 
 
 class ModelExported(Event, frozen=True, tag="model"):
-    """A model was written to `file`. `metrics` has the held-out results `before` and `after` training."""
+    """A model was written to `file`. `metrics` repeats those of an earlier `ModelMeasured`, or is empty."""
 
     cid: str
     file: str
+    metrics: dict[str, dict[str, float]]
+
+
+class ModelMeasured(Event, frozen=True):
+    """A job's model was run on its validation split. `metrics` has the results `before` and `after` training."""
+
     metrics: dict[str, dict[str, float]]
 
 

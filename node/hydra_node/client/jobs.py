@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +18,7 @@ from hydra_node.client.listing import require_job
 from hydra_node.client.node import Node
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
-from hydra_node.events import Busy, Listener, ModelExported, Notice, Topic
+from hydra_node.events import Busy, Listener, ModelExported, ModelMeasured, Notice, Topic
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
@@ -101,9 +100,9 @@ class Job(Escrowed["Job"]):
 
     @extras.explained()
     def export(self, out: str | Path) -> ModelExported:
-        """Save the trained model, with its held-out metrics and a model card that shows how to load it.
+        """Save the trained model, with a model card that shows how to load it.
 
-        The card includes the latest results on a test set, but an export never waits for them.
+        The card includes the latest results of `measure` and `Client.evaluate`, but an export never waits for them.
         The wallet's node then keeps the model. Validators keep it for 30 days.
 
         Args:
@@ -112,38 +111,79 @@ class Job(Escrowed["Job"]):
         Raises:
             NoModelError: The job has no audited model, or none yet.
         """
-        from hydra_node.roles.sponsor.export import describe_metrics, find_model, write_file, write_folder
+        from hydra_node.roles.sponsor.export import (
+            describe_stages,
+            find_model,
+            start_rebuilder,
+            write_file,
+            write_folder,
+        )
 
         path, number = Path(out), self.number
         if not path.absolute().parent.is_dir():
             raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
         client = self._session.reader
         require_job(client, number, Kind.TRAINING)
+        home = self._session.config.home
         has_card = path.suffix != ".safetensors"
 
         async def download(report: Listener) -> ModelExported:
-            report(Busy("waiting for the model's download and evaluation"))
+            report(Busy("waiting for the model's download"))
             with atomic_create(path) as temporary:
                 async with Node(self._session).guest(client) as host:
                     trained = await find_model(client, host.ipfs, number)
-                    outcome = records.load_outcome(self._session.config.home, str(trained.checkpoint))
-                    write = partial(write_folder, test_results=wording.for_card(outcome)) if has_card else write_file
-                    what = f"job {number}'s dataset, which the metrics need,"
+                    start_rebuilder(trained.spec)
+                    outcome = records.load_outcome(home, str(trained.checkpoint))
+                    metrics = evaluations.load(home, str(trained.checkpoint))
+                    what = f"job {number}'s dataset, whose license the card states,"
                     with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
-                        metrics = await asyncio.to_thread(write, host.ipfs, trained, temporary)
-            if metrics:
-                evaluations.save(self._session.config.home, str(trained.checkpoint), metrics)
-            lines = [f"{path}: the model of job {number}, {trained.checkpoint}"]
-            lines += [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
+                        if has_card:
+                            results = wording.for_card(outcome)
+                            await asyncio.to_thread(write_folder, host.ipfs, trained, temporary, results, metrics)
+                        else:
+                            await asyncio.to_thread(write_file, host.ipfs, trained, temporary)
+            lines = [f"{path}: the model of job {number}, {trained.checkpoint}", *describe_stages(metrics)]
             if outcome:
                 lines.append(wording.headline(outcome))
-            elif has_card and records.load_holdout(self._session.config.home, trained.spec.digest()):
+            elif has_card and records.load_holdout(home, trained.spec.digest()):
                 lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
+            elif trained.spec.validation_split and not metrics:
+                lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
             exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(path), metrics, job=number)
             report(exported)
             return exported
 
         return self._session.run(download)
+
+    def measure(self) -> evaluations.Metrics:
+        """Run the model on the job's validation split, on this machine. The dashboard and later cards show the result.
+
+        Returns:
+            The "loss", the "samples" and any "accuracy", "before" and "after" training.
+
+        Raises:
+            NoModelError: The job has no audited model, or none yet.
+            InvalidOptionError: The job held out no samples.
+        """
+        from hydra_node.roles.sponsor import export
+
+        client, number = self._session.reader, self.number
+        require_job(client, number, Kind.TRAINING)
+
+        async def run(report: Listener) -> evaluations.Metrics:
+            report(Busy("waiting for the results on the validation split"))
+            async with Node(self._session).guest(client) as host:
+                trained = await export.find_model(client, host.ipfs, number)
+                with settlements.fetching_result(client.history, number, f"job {number}'s dataset"):
+                    metrics = await asyncio.to_thread(export.measure, host.ipfs, trained)
+            if not metrics:
+                raise InvalidOptionError(f"job {number} has no validation split", remedy="evaluate it with --test FILE")
+            evaluations.save(self._session.config.home, str(trained.checkpoint), metrics)
+            lines = [f"job {number}, {line}" for line in export.describe_stages(metrics)]
+            report(ModelMeasured("\n".join(lines), metrics, job=number))
+            return metrics
+
+        return self._session.run(run)
 
     def load_into(self, model: nn.Module) -> None:
         """Copy the trained parameters into a module like the one in the request. Its frozen ones stay as they are.

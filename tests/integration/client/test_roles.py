@@ -152,7 +152,10 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
         assert job.verify()
     assert [event.steps for event in seen if isinstance(event, events.Progress)][-1] == 20
     assert done.claimed_wei == done.samples * job.status().rate_per_sample_wei > 0
-    assert job.export(tmp_path / "model").metrics["after"]["accuracy"] > 0.5
+    assert not job.export(tmp_path / "unmeasured").metrics
+    metrics = job.measure()
+    assert metrics["after"]["accuracy"] > 0.5
+    assert job.export(tmp_path / "model").metrics == metrics
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
     with pytest.raises(HydraError, match="not found"):
         ada.job(campaign.number)

@@ -23,6 +23,7 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
         await cluster.open_job(*job, *terms)
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]
         outcome = await cluster.finish()
+        await cluster.command("job", "evaluate", str(outcome.job), "--validation")
         await cluster.command("job", "export", str(outcome.job), "--out", str(tmp_path / "model"))
 
     assert (spec["codec"], spec["steps"], spec["local"]["steps"]) == ("int4", 20, 20)

@@ -1,6 +1,7 @@
 """`hydra-node job`: create and manage training jobs."""
 
 import re
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,6 +19,7 @@ from hydra_node.cli.console.client_options import (
 from hydra_node.cli.console.data_options import ColumnOptions, GroupByOption, TestOption
 from hydra_node.cli.console.options import (
     NumberArgument,
+    reject_conflicts,
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
 from hydra_node.client.jobs import Job
@@ -93,10 +95,11 @@ def export(
     node: GuestOptions,
     output: Output,
 ) -> None:
-    """Save a job's trained model with its metrics and a model card.
+    """Save a job's trained model with a model card.
 
     A fine-tuned model loads with transformers' from_pretrained; LoRA adapters are merged. Files come from the wallet's
     node if it has them, and otherwise from peers. The node then keeps the model. Validators keep it for 30 days.
+    The card includes the results of an earlier `job evaluate`.
 
     Example: hydra-node job export 2 --out my-model/
     """
@@ -104,9 +107,11 @@ def export(
 
 
 def evaluate(
+    context: typer.Context,
     jobs: Annotated[list[int], typer.Argument(min=1, help="IDs of finished jobs. The first is the baseline.")],
     test: TestOption = "",
     group_by: GroupByOption = [],
+    validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
     columns: ColumnOptions,
     node: FetchOptions,
@@ -115,10 +120,17 @@ def evaluate(
     """Measure finished jobs by class and group, and compare them.
 
     Runs the models on this machine, on the same rows. Without --test, it uses the test set and the groups that were
-    given to `job create`. The dashboard and later model cards show the latest results.
+    given to `job create`. With --validation, it instead gives each job's loss and accuracy before and after training.
+    The dashboard and later model cards show the latest results.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
     """
+    if validation:
+        reject_conflicts(context, "--validation", "test", "group_by", *asdict(columns))
+        client = open_client(output, node)
+        for number in jobs:
+            client.job(number).measure()
+        return
     open_client(output, node).evaluate(*jobs, test=test or None, group_by=group_by, columns=columns.read_options())
 
 

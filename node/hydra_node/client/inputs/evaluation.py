@@ -112,7 +112,9 @@ def _latest_holdout(session: Session, numbers: Sequence[int]) -> Holdout:
         holdout = remembered(session, number)
         if holdout is not None:
             return holdout
-    raise InvalidOptionError(f"this machine knows of no test set for job {numbers[-1]}", remedy="pass --test FILE")
+    raise InvalidOptionError(
+        f"this machine knows of no test set for job {numbers[-1]}", remedy="pass --test FILE, or --validation"
+    )
 
 
 async def evaluate_as_requested(session: Session, number: int, report: Listener) -> None:

@@ -1,4 +1,4 @@
-"""The held-out metrics of the models that were exported on this machine.
+"""The held-out metrics of the models that were measured on this machine.
 
 They are advisory. No validator computes them, so neither a certificate nor any pay can wait for an evaluation.
 """

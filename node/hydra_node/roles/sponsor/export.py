@@ -1,4 +1,4 @@
-"""Export of a finished job's model, with its metrics and a model card."""
+"""Export of a finished job's model with a model card, and the measurement of its held-out metrics."""
 
 import asyncio
 import json
@@ -14,7 +14,6 @@ import numpy as np
 
 from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler, serialization
 from hydra_node.compute.engine.evaluate import evaluate_model, read_checkpoint
 from hydra_node.compute.engine.program import Program
@@ -46,8 +45,9 @@ from hydra_node.roles.sponsor.recipe import (
     TransformersRecipe,
     decode_recipe,
 )
-from hydra_node.system import filesystem
-from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
+from hydra_node.system import extras, filesystem
+from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once, start_in_advance
 
 MAX_EVALUATED = 10_000
 REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
@@ -85,7 +85,7 @@ model = PeftModel.from_pretrained(base, "{folder}")
 ```
 """
 _ROUNDING = """
-The metrics were measured before the weights were rounded to {dtype}, which can undo much of a short training.
+Any metrics above were measured before the weights were rounded to {dtype}, which can undo much of a short training.
 {remedy}
 """
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
@@ -174,10 +174,17 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
             ) from error
 
 
-def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
-    from hydra_node.roles.sponsor.rebuilding import save_transformers  # only the sandbox imports transformers
+def start_rebuilder(spec: TrainingSpec) -> None:
+    """Start the sandbox that `save_model` will need, if any. Its imports take as long as all the rest of an export."""
+    if spec.provenance.model and extras.installed(extras.Extra.SPONSOR):
+        start_in_advance(__name__, "hydra_node.roles.sponsor.rebuilding", "transformers.modeling_utils")
 
-    save_transformers(recipe, files, Path(tensors), Path(folder))
+
+def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
+    with collecting_rarely():
+        from hydra_node.roles.sponsor.rebuilding import save_transformers  # only the sandbox imports transformers
+
+        save_transformers(recipe, files, Path(tensors), Path(folder))
 
 
 def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
@@ -217,47 +224,56 @@ def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleReci
             file.write(widen(tensors[name]).reshape(-1).data)
 
 
-def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> Metrics:
-    """Write only the weights, as one safetensors file. Blocking; returns no metrics."""
+def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
+    """Write only the weights, as one safetensors file. Blocking."""
     with filesystem.scratch_folder(".hydra-", file.parent) as folder:
         program = open_program(ipfs, trained.spec)
         save_model(program, read_trained(ipfs, trained, program), folder)
         filesystem.replace(folder / WEIGHTS_FILE, file)
-    return {}
 
 
-def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "") -> Metrics:
-    """Write the model, metrics.json and a model card into a new folder. Blocking.
+def write_folder(
+    ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "", metrics: Metrics | None = None
+) -> None:
+    """Write the model and a model card into a new folder, without running the model. Blocking.
 
-    `test_results` is a further section of the card, in Markdown.
+    Args:
+        ipfs: Provides the job's files.
+        trained: The result of `find_model`.
+        folder: The folder to create.
+        test_results: A further section of the card, in Markdown.
+        metrics: An earlier result of `measure`, for the card and for metrics.json.
 
-    Returns:
-        The metrics, measured on this machine; empty if the job has no validation split.
+    Raises:
+        StorageError: No peer provides the weights, the checkpoint or the dataset's license.
+        InsufficientMemoryError: The model does not fit in memory.
+    """
+    program = open_program(ipfs, trained.spec)
+    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
+    folder.mkdir()
+    save_model(program, read_trained(ipfs, trained, program), folder)
+    has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
+    card = _model_card(
+        trained, read_recipe(program), data_license, metrics or {}, has_8_bits=has_8_bits, test_results=test_results
+    )
+    (folder / "README.md").write_text(card, encoding="utf-8", newline="\n")
+    if metrics:
+        (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8", newline="\n")
+
+
+def measure(ipfs: IpfsClient, trained: TrainedModel) -> Metrics:
+    """Run the initial and the trained model on the job's validation split, if it has one. Blocking.
 
     Raises:
         StorageError: No peer provides the weights, the checkpoint or the dataset.
         InsufficientMemoryError: The model does not fit in memory.
     """
     program = open_program(ipfs, trained.spec)
-    parameters = read_trained(ipfs, trained, program)
-    _, validation = open_samples(ipfs, program).split(trained.spec)
-    folder.mkdir()
-    # One after the other, because the evaluation alone may take all the memory that the job was planned for.
-    save_model(program, parameters, folder)
-    metrics = _measure(program, parameters, validation.head(MAX_EVALUATED))
-    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
-    has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
-    card = _model_card(
-        trained, read_recipe(program), data_license, metrics, has_8_bits=has_8_bits, test_results=test_results
-    )
-    (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8", newline="\n")
-    (folder / "README.md").write_text(card, encoding="utf-8", newline="\n")
-    return metrics
-
-
-def _measure(program: Program, parameters: Vector, validation: SampleSource) -> Metrics:
+    _, held_out = open_samples(ipfs, program).split(trained.spec)
+    validation = held_out.head(MAX_EVALUATED)
     if not len(validation):
         return {}
+    parameters = read_trained(ipfs, trained, program)
     has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
     model = profiler.build_model_within_memory(program, vectors=1, threads=os.cpu_count() or 1)
     metrics: Metrics = {}
@@ -276,6 +292,22 @@ def describe_metrics(measured: dict[str, float]) -> str:
     if "accuracy" in measured:
         text += f", accuracy {measured['accuracy']:.2%}"
     return f"{text} on {pluralize(int(measured['samples']), 'sample')}"
+
+
+def describe_stages(metrics: Metrics) -> list[str]:
+    """Return a line for the metrics before training, and one for those after it."""
+    return [f"{stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
+
+
+def _metrics_section(trained: TrainedModel, recipe: Recipe, metrics: Metrics) -> str:
+    if not trained.spec.validation_split:
+        return "The job had no validation split."
+    if not metrics:
+        return f"The validation split was not measured: run `hydra-node job evaluate {trained.job_id} --validation`."
+    lines = [f"- {line}" for line in describe_stages(metrics)]
+    if isinstance(recipe, TransformersRecipe):
+        lines.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
+    return "\n".join(lines).strip()
 
 
 def _usage(recipe: Recipe) -> str:
@@ -365,14 +397,11 @@ def _model_card(
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
-    measured = [f"- {stage} training: {describe_metrics(each)}" for stage, each in metrics.items()]
-    if isinstance(recipe, TransformersRecipe):
-        measured.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
     return _CARD.format(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         job=trained.job_id,
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
-        metrics="\n".join(measured).strip() if metrics else "The job had no validation split.",
+        metrics=_metrics_section(trained, recipe, metrics),
         test_results=test_results,
         coverage=describe_coverage(spec.audit_rate, trained.certifications),
         warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),

@@ -5,7 +5,7 @@ import logging
 import zipfile
 from enum import StrEnum, auto
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
@@ -14,6 +14,9 @@ from hydra_node.roles.sponsor import evaluations
 from hydra_node.roles.sponsor.outcome import records, wording
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
+
+if TYPE_CHECKING:
+    from hydra_node.roles.sponsor.export import TrainedModel
 
 log = logging.getLogger(__name__)
 
@@ -28,7 +31,7 @@ class _State(StrEnum):
 class Exporter:
     """Runs `job export` in the background. Only the latest archive is kept, in `folder`, which it owns.
 
-    The metrics are kept in the user's `home`.
+    Once the archive is ready, it measures the model unless that is done. The metrics are kept in the user's `home`.
     """
 
     def __init__(self, client: ChainClient, ipfs: IpfsClient, folder: Path, home: Path) -> None:
@@ -48,12 +51,12 @@ class Exporter:
         await asyncio.to_thread(filesystem.discard, self._folder)
 
     def status(self, job: int) -> dict[str, Any]:
-        """Return a job's `state`, with the `error` or the `size` and `metrics`."""
+        """Return a job's `state`, any `error`, and once it is ready its `size` and, later, its `metrics`."""
         return self._status if job == self._job and self._status else {"state": _State.NONE}
 
     def start(self, job: int) -> None:
         """Begin an export. Raises HydraError."""
-        if self._status.get("state") == _State.RUNNING:
+        if self._task is not None and not self._task.done():
             raise HydraError(f"the model of job {self._job} is being prepared", remedy="wait for it")
         self._job = job
         self._status = {"state": _State.RUNNING}
@@ -68,14 +71,24 @@ class Exporter:
     async def _run(self, job: int) -> None:
         try:
             with extras.explained():
-                self._status = await asyncio.to_thread(self._export, job)
+                trained = await asyncio.to_thread(self._export, job)
+                size = (self._folder / f"hydra-job-{job}.zip").stat().st_size
+                self._status = {"state": _State.READY, "size": size, "warnings": trained.warnings}
+                metrics = await asyncio.to_thread(self._measure, trained)
+                self._status = self._status | {"metrics": metrics}
         except (HydraError, OSError) as error:
-            self._status = {"state": _State.FAILED, "error": str(error)[:500]}
+            self._fail(str(error)[:500])
         except Exception:
             log.exception("failed to export job %d", job)
-            self._status = {"state": _State.FAILED, "error": "an unexpected error occurred; see the dashboard's log"}
+            self._fail("an unexpected error occurred; see the dashboard's log")
 
-    def _export(self, job: int) -> dict[str, Any]:
+    def _fail(self, reason: str) -> None:
+        if self._status["state"] == _State.READY:
+            self._status = self._status | {"error": f"the model was not measured: {reason}"}
+        else:
+            self._status = {"state": _State.FAILED, "error": reason}
+
+    def _export(self, job: int) -> "TrainedModel":
         from hydra_node.roles.sponsor import export  # imports torch, which would block the event loop for seconds
 
         trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
@@ -83,12 +96,21 @@ class Exporter:
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
         outcome = records.load_outcome(self._home, str(trained.checkpoint))
-        metrics = export.write_folder(self._ipfs, trained, files, wording.for_card(outcome))
-        evaluations.save(self._home, str(trained.checkpoint), metrics)
+        metrics = evaluations.load(self._home, str(trained.checkpoint))
+        export.write_folder(self._ipfs, trained, files, wording.for_card(outcome), metrics)
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))
         filesystem.remove(files)
-        size = files.with_suffix(".zip").stat().st_size
         release_freed_memory()
-        return {"state": _State.READY, "size": size, "metrics": metrics, "warnings": trained.warnings}
+        return trained
+
+    def _measure(self, trained: "TrainedModel") -> evaluations.Metrics:
+        from hydra_node.roles.sponsor import export
+
+        metrics = evaluations.load(self._home, str(trained.checkpoint))
+        if not metrics:
+            metrics = export.measure(self._ipfs, trained)
+            evaluations.save(self._home, str(trained.checkpoint), metrics)
+            release_freed_memory()
+        return metrics

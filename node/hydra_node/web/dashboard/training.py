@@ -159,7 +159,7 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
 def _curves(
     view: ChainView, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
 ) -> dict[str, list[tuple[int, float]]]:
-    """Return the training loss and the held-out metrics of an exported model, as pairs of a step and a value."""
+    """Return the training loss and the held-out metrics of a measured model, as pairs of a step and a value."""
     later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
     curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
     measured = view.evaluation_of(final.model)

@@ -25,7 +25,7 @@ _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of th
 class ChainView:
     """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses.
 
-    `evaluation_of` returns the metrics of a model, by its CID, if it was exported on this machine.
+    `evaluation_of` returns the metrics of a model, by its CID, if it was measured on this machine.
     `outcome_of` likewise returns its results on a test set.
     """
 

@@ -99,7 +99,9 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     program = open_program(ipfs, spec)
     parameters = train_single(program, *open_samples(ipfs, program).split(spec)).parameters
     trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
-    metrics = export.write_folder(ipfs, trained, tmp_path / "out")
+    export.write_folder(ipfs, trained, tmp_path / "out")
+    assert "job evaluate 1 --validation" in (tmp_path / "out" / "README.md").read_text()
+    metrics = export.measure(ipfs, trained)
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]
     loaded = build()  # with other random weights, also in its frozen layer
     load_model(loaded, tmp_path / "out" / "model.safetensors")

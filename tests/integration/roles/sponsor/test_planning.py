@@ -133,7 +133,8 @@ def decoded(ipfs, spec, folder: Path) -> list[tuple[str, str]]:
 def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, tmp_path, kind, data, options):
     spec = planner.finalize(ipfs, draft(kind, data, steps=10, lr=0.02, **options)).spec
     trained, loss = train(ipfs, spec)
-    metrics = export.write_folder(ipfs, trained, tmp_path / "out")
+    metrics = export.measure(ipfs, trained)
+    export.write_folder(ipfs, trained, tmp_path / "out", metrics=metrics)
     assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
     program = open_program(ipfs, spec)
     # Exact matrix products round their operands to 12 bits, so they differ from float32 by about 0.1%.

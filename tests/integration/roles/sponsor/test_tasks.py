@@ -120,7 +120,8 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     train, validation = open_samples(ipfs, program).split(spec)
     parameters = train_single(program, train, validation).parameters
     trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
-    metrics = export.write_folder(ipfs, trained, out)
+    export.write_folder(ipfs, trained, out)
+    metrics = export.measure(ipfs, trained)
 
     data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")
     assert PlainModel(tmp_path / "initial", data).evaluate()["loss"] == pytest.approx(

@@ -32,21 +32,21 @@ async def http(tmp_path: Path) -> AsyncIterator[aiohttp.ClientSession]:
             yield session
 
 
-def write_folder(_ipfs: object, _model: object, folder: Path, _test_results: str) -> dict[str, object]:
+def write_folder(_ipfs: object, _model: object, folder: Path, *_results: object) -> None:
     folder.mkdir()
     (folder / "model").write_bytes(b"1")
-    return {}
 
 
-async def test_a_failed_export_is_explained_and_can_be_repeated(
+async def test_a_failed_export_is_explained_and_a_download_needs_no_metrics(
     http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         export, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
     )
     monkeypatch.setattr(export, "write_folder", write_folder)
+    monkeypatch.setattr(export, "measure", MagicMock(side_effect=OSError("no room")))
     async with asyncio.timeout(60):
-        for awaited in (b"too early", b'"state":"ready"'):
+        for awaited in (b"too early", b"not measured: no room"):
             assert (await http.get("/jobs/1/model.zip")).status == 400
             assert (await http.post("/jobs/1/model")).ok
             while awaited not in await (await http.get("/jobs/1")).read():

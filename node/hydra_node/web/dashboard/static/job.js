@@ -84,6 +84,7 @@ function model({ number, model: cid, export: status }) {
   const prepare = () =>
     post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
   const measured = Object.entries(status.metrics ?? {});
+  const isMeasuring = status.state === "ready" && !status.metrics && !status.error;
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
     ["Samples", ([, each]) => count(each.samples), "number"],
@@ -99,6 +100,7 @@ function model({ number, model: cid, export: status }) {
       ["to test it", h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`)],
     ),
     measured.length > 0 && table("Measured metrics", columns, measured),
+    isMeasuring && h("p", { role: "status" }, "Measuring the model. You can already download it."),
     status.warnings?.map((text) => h("p", { class: "bad" }, `Warning: ${text}.`)),
     status.error && h("p", { class: "bad", role: "alert" }, status.error),
     status.state === "running" &&
