@@ -31,7 +31,7 @@ export function job(page) {
   if (page.kind === "training") {
     part("outcome", page.outcome, () => page.outcome && outcome(page.outcome));
     part("curves", page.curves, () => curves(page));
-    part("shares", [page.timeline, page.segments], () => shares(page));
+    part("shares", [page.timeline, page.segments, page.configuration], () => shares(page));
     part("model", [page.model, page.export], () => page.model && model(page));
     part("audits", page.audits, () => audits(page.audits));
     part("configuration", page.configuration, () => configuration(page.configuration));

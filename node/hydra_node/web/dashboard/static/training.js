@@ -5,7 +5,7 @@ import { amount, count, percent, short, until, when } from "./format.js";
 import { linePlot, sharePlot } from "./plot.js";
 
 // By the kinds of the events in `hydra_node.events`.
-const SYMBOLS = { progress: "✓", left: "↓", attempt: "↻", accused: "!", judged: "!" };
+const SYMBOLS = { progress: "•", left: "↓", attempt: "↻", accused: "!", judged: "!" };
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
@@ -79,11 +79,19 @@ function flags(marks) {
   });
 }
 
-export function shares({ timeline: { edges, bands, marks }, segments, progress: { steps } }) {
+/** Say what a certificate shows. Validators draw steps in secret, so nobody else knows which ones they have replayed. */
+function certification(auditRate) {
+  if (auditRate === undefined) return "Certified by validators";
+  if (auditRate === 0) return "Certified: signatures checked, nothing replayed";
+  if (auditRate === 1) return "Certified: validators replay every step before they sign";
+  return `Certified: signatures checked. Validators are paid to replay a secret ${percent(auditRate)} of the steps`;
+}
+
+export function shares({ timeline: { edges, bands, marks }, segments, configuration, progress: { steps } }) {
   if (!segments.certified) return null;
   const incidents = marks.filter((mark) => mark.kind !== "progress");
   const key = [
-    h("li", {}, symbol("progress"), "Certified"),
+    h("li", {}, symbol("progress"), certification(configuration.spec?.audit_rate)),
     incidents.map((mark) => h("li", {}, symbol(mark.kind), `Step ${count(mark.step)}: ${mark.text}`)),
   ];
   return panel(
