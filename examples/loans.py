@@ -1,4 +1,4 @@
-"""Write made-up loan records with a blind spot, for docs/tutorials/fairer-model.md.
+"""Write made-up loan records with a blind spot, for docs/tutorials/fairer-model.md and the demo.
 
     python examples/loans.py FOLDER
 
@@ -8,9 +8,12 @@ The bank's own records have few freelancers who repaid, so a model learns to dis
 
 import argparse
 import csv
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
+
+Row = list[object]
 
 COLUMNS = ("work", "age", "income_swing", "savings", "debt", "outcome")
 SPREAD = 0.25  # of the logarithm of each amount
@@ -29,10 +32,24 @@ FILES = {
 }
 
 
-def borrower(random: np.random.Generator, work: str, outcome: str) -> list[object]:
+def borrower(random: np.random.Generator, work: str, outcome: str) -> Row:
     """Return one row."""
     amounts = random.lognormal(np.log(PROFILES[work, outcome]), SPREAD)
     return [work, random.integers(20, 70), *amounts.round(1), outcome]
+
+
+def borrowers(random: np.random.Generator, counts: Sequence[int]) -> list[Row]:
+    """Return the given number of rows for each of the `PROFILES`."""
+    rows = []
+    for (work, outcome), count in zip(PROFILES, counts, strict=True):
+        rows += [borrower(random, work, outcome) for _ in range(count)]
+    return rows
+
+
+def write_table(path: Path, rows: Sequence[Row]) -> None:
+    """Write a CSV file with a header."""
+    with path.open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([COLUMNS, *rows])
 
 
 def main() -> None:
@@ -42,11 +59,8 @@ def main() -> None:
     folder.mkdir(parents=True, exist_ok=True)
     random = np.random.default_rng(0)
     for name, counts in FILES.items():
-        rows = []
-        for (work, outcome), count in zip(PROFILES, counts, strict=True):
-            rows += [borrower(random, work, outcome) for _ in range(count)]
-        with (folder / name).open("w", encoding="utf-8", newline="") as file:
-            csv.writer(file).writerows([COLUMNS, *rows])
+        rows = borrowers(random, counts)
+        write_table(folder / name, rows)
         print(f"{folder / name}: {len(rows)} rows")
 
 

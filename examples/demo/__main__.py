@@ -7,8 +7,9 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from examples.demo import digits, program, workspace
-from examples.demo.screen import Screen, print_report
+from examples.demo import program, story, workspace
+from examples.demo.screen import Screen
+from examples.demo.summary import print_report
 from hydra_node.devnet import chains
 
 
@@ -20,14 +21,14 @@ def main(
 ) -> None:
     """Run the end-to-end demo on this machine.
 
-    Starts a chain, runs and scores a data campaign, trains a model while one trainer crashes and another cheats, claims
-    the rewards, and reconciles the balances. Exits with status 1 if any check fails.
+    A bank's model fails a group that its data lacks. It buys that data and pays for a new model, while participants
+    crash and cheat. Exits with status 1 if any check fails.
     """
     if chains.parse_kind(chain) is None:
         chains.attach(chain)  # Fail on an unreachable chain before changing any files.
     with workspace.locked(out) as folder, Screen(Console(stderr=as_json)) as screen:
         out.unlink(missing_ok=True)
-        report = program.run(digits.run(folder, chain, seed, screen))
+        report = program.run(story.run(folder, chain, seed, screen))
         out.write_text(json.dumps(report, indent=2) + "\n", encoding="utf-8")
     if as_json:
         print(json.dumps(report))

@@ -1,18 +1,18 @@
-"""The checks that the digits demo must pass. Each function yields those that one section of the report decides."""
+"""The checks that the main demo must pass. Each function yields those that one section of the report decides."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from hydra_node.batching.fairness import MAX_IDLE_STEPS
+from examples.demo.participants import CRASHING, STEPS, Part, playing
+from examples.demo.tables import BANK, NEGLECTED
 
 Report = Mapping[str, Any]
 
 MIN_HONEST_ACCEPTED = 0.90
-MAX_ACCEPTED = {"noise": 0.05, "copies": 0.05, "flipped-labels": 0.10}
-MIN_ACCURACY = 0.93
-MAX_ACCURACY_LOSS = 0.03
-SLOW_MACHINE = 0.5
+"""Of all honest rows together."""
+MAX_ACCURACY_BEFORE = 0.40
+MIN_ACCURACY_AFTER = 0.75
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,8 +26,8 @@ class Check:
 
 def evaluate(report: Report) -> list[Check]:
     """Run all checks, in the order of the demo's stages. A missing section fails, and gives the reason."""
-    checks: list[Check] = []
-    for stage in (_network, _contributors, _validators, _model, _trainers, _money):
+    checks = [Check("every stage ran to its end", not report["failure"], report["failure"])]
+    for stage in (_contributors, _validators, _training, _trainers, _money, _accuracy):
         try:
             checks += stage(report)
         except KeyError as error:
@@ -40,32 +40,25 @@ def _nobody(name: str, offenders: list[str]) -> Check:
     return Check(name, not offenders, f"exceptions: {', '.join(offenders) or 'none'}")
 
 
-def _network(report: Report) -> Iterator[Check]:
-    contracts = report["chain"]["contracts"]
-    yield _nobody("every contract is deployed", [name for name, has_code in contracts.items() if not has_code])
-    processes = report["processes"]
-    expected = len(report["cast"]) + 2
-    yield Check("every participant runs in a separate process", processes >= expected, f"{processes} processes")
-
-
 def _contributors(report: Report) -> Iterator[Check]:
-    contributors = report["contributors"]
-    for name, facts in contributors.items():
-        attack = report["cast"][name]["adversary"]
-        if attack:
-            claim = f"at most {MAX_ACCEPTED[attack]:.0%} of {attack} accepted"
-            passed = facts["accepted"] <= MAX_ACCEPTED[attack] * facts["items"]
+    honest = []
+    for actor in playing(Part.CONTRIBUTOR):
+        facts = report["contributors"][actor.name]
+        if actor.attack:
+            passed = facts["items"] > 0 and facts["accepted"] == facts["paid_wei"] == 0
+            yield Check(f"contributor {actor.name} was rejected and earned nothing", passed, str(facts))
         else:
-            claim = f"at least {MIN_HONEST_ACCEPTED:.0%} accepted"
-            passed = facts["accepted"] >= MIN_HONEST_ACCEPTED * facts["items"]
-        detail = f"{facts['accepted']} of {facts['items']}"
-        yield Check(f"contributor {name}: {claim}", passed and facts["items"] > 0, detail)
+            honest.append(facts)
+            yield Check(f"contributor {actor.name} was paid", facts["paid_wei"] > 0, str(facts))
 
-    mispaid = [name for name, facts in contributors.items() if (facts["paid_wei"] > 0) != (facts["accepted"] > 0)]
-    yield _nobody("accepted contributors are paid, fully rejected ones are not", mispaid)
-    accepted = sum(facts["accepted"] for facts in contributors.values())
-    stored = report["dataset"]["items"]
-    yield Check("the accepted items became a dataset in the store", stored == accepted > 0, f"{stored} of {accepted}")
+    accepted = sum(facts["accepted"] for facts in honest)
+    submitted = sum(facts["items"] for facts in honest)
+    passed = accepted >= MIN_HONEST_ACCEPTED * submitted
+    yield Check(
+        f"at least {MIN_HONEST_ACCEPTED:.0%} of honest rows were accepted", passed, f"{accepted} of {submitted}"
+    )
+    rows = report["training"]["rows"]
+    yield Check("the job's data is the bank's rows and the accepted ones", rows == sum(BANK) + accepted, f"{rows} rows")
 
 
 def _validators(report: Report) -> Iterator[Check]:
@@ -74,50 +67,46 @@ def _validators(report: Report) -> Iterator[Check]:
     yield Check("the scoring round passed with two thirds of the committee's tickets", passed, str(scoring))
 
     wronged = []
-    for name, facts in report["validators"].items():
-        if report["cast"][name]["adversary"]:
-            passed = facts["commits"] > 0 and facts["reveals"] == 0 and facts["paid_wei"] == 0
-            yield Check(f"validator {name}: a copied commitment is not revealed and earns no fee", passed, str(facts))
+    for actor in playing(Part.VALIDATOR):
+        facts = report["validators"][actor.name]
+        if actor.attack:
+            passed = facts["copied"] > 0 and facts["reveals"] == facts["paid_wei"] == 0
+            yield Check(
+                f"validator {actor.name} could not reveal a copied vote, and earned nothing", passed, str(facts)
+            )
         elif not facts["reveals"] or not facts["paid_wei"] or facts["slashed_wei"]:
-            wronged.append(name)
+            wronged.append(actor.name)
     yield _nobody("honest validators revealed and were paid", wronged)
 
 
-def _model(report: Report) -> Iterator[Check]:
-    model = report["model"]
-    is_complete = model["steps"] == model["planned_steps"] > 0
-    yield Check("every step of the training was certified once", is_complete, f"{model['steps']} steps")
-    began_at = model["attempts_began_at"]
+def _training(report: Report) -> Iterator[Check]:
+    training = report["training"]
+    steps = training["steps"]
+    yield Check("every step of the training was certified once", steps == STEPS, f"{steps} steps")
+    false_steps = training["false_steps"]
+    yield Check("no false step is part of the model", not false_steps, f"false steps: {false_steps}")
+    began_at = training["attempts_began_at"]
     yield Check("the training was never restarted from step 0", began_at.count(0) == 1, f"attempts began at {began_at}")
-    signers = model["signers_of_last_state"]
+    signers = training["signers_of_last_state"]
     yield Check("members began the last step bit-identical", signers >= 2, f"{signers} signed the same state")
-    policy = report["training"]["spec"]["shares"]
+    policy = training["spec"]["shares"]
     yield Check("the learned policy sized the local batches", policy == "rl", f"policy {policy}")
-
-    accuracy = model["test_accuracy"]
-    yield Check(f"test accuracy is at least {MIN_ACCURACY}", accuracy >= MIN_ACCURACY, f"{accuracy:.4f}")
-    baseline = model["single_process_accuracy"]
-    is_close = baseline - accuracy <= MAX_ACCURACY_LOSS
-    yield Check("test accuracy is within 3 points of the single-process baseline", is_close, f"baseline {baseline:.4f}")
 
 
 def _trainers(report: Report) -> Iterator[Check]:
     accused = []
-    for name, facts in report["trainers"].items():
-        part = report["cast"][name]
-        if part["adversary"]:
-            passed = facts["expelled"] and facts["slashed_wei"] > 0 and bool(facts["offence"])
-            yield Check(f"trainer {name}: was expelled and slashed for forged gradients", passed, str(facts))
-            continue
-        if part["fate"]:
-            passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
-            yield Check(f"trainer {name}: rejoined and resumed training after SIGKILL", passed, str(facts))
-        if part["cpu_limit"] < SLOW_MACHINE:
-            least = max(2, report["model"]["steps"] // (MAX_IDLE_STEPS + 1))  # its first turns come sooner
-            yield Check(f"trainer {name}: a throttled machine kept getting work", facts["steps"] >= least, str(facts))
-        if facts["expelled"] or facts["slashed_wei"]:
-            accused.append(name)
+    for actor in playing(Part.TRAINER):
+        facts = report["trainers"][actor.name]
+        if actor.attack:
+            passed = facts["expelled"] and bool(facts["offence"]) and facts["slashed_wei"] > facts["paid_wei"]
+            yield Check(f"trainer {actor.name} was expelled, and lost more than it earned", passed, str(facts))
+        elif facts["expelled"] or facts["slashed_wei"]:
+            accused.append(actor.name)
     yield _nobody("no honest trainer was accused", accused)
+
+    facts = report["trainers"][CRASHING.name]
+    passed = facts["restarts"] >= 1 and facts["steps_after_restart"] > 0
+    yield Check(f"trainer {CRASHING.name} resumed training after its crash", passed, str(facts))
 
 
 def _money(report: Report) -> Iterator[Check]:
@@ -133,3 +122,18 @@ def _money(report: Report) -> Iterator[Check]:
     left = [account["remaining"] for name, account in accounts.items() if name.startswith("escrow of job")]
     yield Check("unspent escrow was refunded to the sponsor", left == [0, 0], f"wei left: {left}")
     yield Check("all accounts balance to the wei", report["books"]["balanced"], f"{len(accounts)} accounts")
+
+
+def _accuracy(report: Report) -> Iterator[Check]:
+    before = report["before"]
+    accuracy = before["groups"][NEGLECTED]
+    passed = before["worst"] == NEGLECTED and accuracy <= MAX_ACCURACY_BEFORE
+    yield Check("the first model fails the group that its data lacks", passed, f"accuracy {accuracy:.1%}")
+
+    after = report["after"]
+    accuracy = after["groups"][NEGLECTED]
+    yield Check("the paid model serves that group", accuracy >= MIN_ACCURACY_AFTER, f"accuracy {accuracy:.1%}")
+    detail = f"from {before['overall']:.1%} to {after['overall']:.1%}"
+    yield Check("the accuracy over all groups rose", after["overall"] > before["overall"], detail)
+    # An evaluation warns of every test row that it finds in the training data.
+    yield _nobody("nobody trained on the test set", before["warnings"] + after["warnings"])

@@ -1,4 +1,4 @@
-"""The demo's data: seeded splits of scikit-learn's digits. Each participant gets only the file in its directory."""
+"""Sample data for the guides: seeded splits of scikit-learn's handwritten digits."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,16 +13,9 @@ from examples.demo import program
 Pixels = npt.NDArray[np.uint8]
 Labels = npt.NDArray[np.int64]
 
-SIDE = 8
-MAX_PIXEL = 16
-CLASSES = 10
 TEST_ITEMS = 360
 REFERENCE_ITEMS = 240
 HONEST_ITEMS = 420
-FEW_ITEMS = 200
-DISHONEST_ITEMS = 150
-NOISE_ITEMS = 120
-COPY_SIGMA = 0.02
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +31,7 @@ class Split:
 
 @dataclass(frozen=True, slots=True)
 class Scenario:
-    """The sponsor's test and reference sets, and each contributor's data in submission order."""
+    """The sponsor's test and reference sets, and each contributor's data by name."""
 
     test: Split
     reference: Split
@@ -46,12 +39,7 @@ class Scenario:
 
 
 def digits_scenario(seed: int) -> Scenario:
-    """Split the 1,797 digits into disjoint sets and derive the dishonest submissions from them.
-
-    `honest-a`, `honest-b` and, smaller, `honest-c`: disjoint samples of all ten digits. `noise`: random pixels and
-    labels. `flipper`: real digits with every label moved to another class. `copier`: items of `honest-a` with Gaussian
-    noise of sigma 0.02 of the range.
-    """
+    """Split the 1,797 digits into disjoint sets, each with all ten classes."""
     from sklearn.datasets import load_digits
 
     bunch: Any = load_digits()
@@ -59,34 +47,12 @@ def digits_scenario(seed: int) -> Scenario:
     order = rng.permutation(len(bunch.target))
     images = bunch.images[order].astype(np.uint8)
     labels = bunch.target[order].astype(np.int64)
-    sizes = [TEST_ITEMS, REFERENCE_ITEMS, HONEST_ITEMS, HONEST_ITEMS, DISHONEST_ITEMS, FEW_ITEMS]
+    sizes = [TEST_ITEMS, REFERENCE_ITEMS, HONEST_ITEMS, HONEST_ITEMS]
     ends = np.cumsum(sizes)
-    test, reference, honest_a, honest_b, flipped, honest_c = (
+    test, reference, honest_a, honest_b = (
         Split(images[end - size : end], labels[end - size : end]) for size, end in zip(sizes, ends, strict=True)
     )
-    return Scenario(
-        test=test,
-        reference=reference,
-        contributors={
-            "honest-a": honest_a,
-            "honest-b": honest_b,
-            "honest-c": honest_c,
-            "noise": _noise(rng),
-            "flipper": Split(flipped.images, (flipped.labels + rng.integers(1, CLASSES, DISHONEST_ITEMS)) % CLASSES),
-            "copier": _copy(rng, honest_a),
-        },
-    )
-
-
-def _noise(rng: np.random.Generator) -> Split:
-    images = rng.integers(0, MAX_PIXEL + 1, (NOISE_ITEMS, SIDE, SIDE)).astype(np.uint8)
-    return Split(images, rng.integers(0, CLASSES, NOISE_ITEMS).astype(np.int64))
-
-
-def _copy(rng: np.random.Generator, victim: Split) -> Split:
-    chosen = rng.choice(len(victim.labels), DISHONEST_ITEMS, replace=False)
-    noisy = victim.images[chosen] + rng.normal(0, COPY_SIGMA * MAX_PIXEL, (DISHONEST_ITEMS, SIDE, SIDE))
-    return Split(np.clip(np.rint(noisy), 0, MAX_PIXEL).astype(np.uint8), victim.labels[chosen])
+    return Scenario(test, reference, {"honest-a": honest_a, "honest-b": honest_b})
 
 
 def main(
@@ -94,7 +60,7 @@ def main(
     seed: program.Seed = 1,
     as_json: program.AsJson = False,
 ) -> None:
-    """Write the demo's handwritten digits, split into one .npz file per participant."""
+    """Write handwritten digits, split into one .npz file per participant."""
     scenario = digits_scenario(seed)
     parts = {"reference": scenario.reference, "test": scenario.test, **scenario.contributors}
     folder.mkdir(parents=True, exist_ok=True)

@@ -3,28 +3,24 @@
 import itertools
 from collections.abc import Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any
 
-import numpy as np
-
-from examples.demo.data import MAX_PIXEL, REFERENCE_ITEMS
-from hydra_node.allreduce.core.record import StepRecord
+from examples.demo.participants import Part, names
+from hydra_node.allreduce.core.record import StepRecord, validly_signed
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.events.store import EventStore
-from hydra_node.compute.data.samples import Samples
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.campaigns.scores import Scores, Standing
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.protocol.jobs.segments import fetch_segment
+from hydra_node.protocol.jobs.segments import Verifier, fetch_segment
 
 
 class MissingDataError(HydraError):
@@ -33,11 +29,11 @@ class MissingDataError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """The report's data sources: contracts, events, block store and the list of participants."""
+    """The report's data sources: contracts, events, block store and the participants' addresses by name."""
 
     client: ChainClient
     ipfs: IpfsClient
-    participants: Mapping[str, Mapping[str, Any]]
+    addresses: Mapping[str, str]
 
     @property
     def history(self) -> EventStore:
@@ -45,7 +41,7 @@ class Sources:
 
     def name_of(self, address: str) -> str:
         """Return the participant's name, or the address if it is unknown."""
-        known = {participant["address"].lower(): name for name, participant in self.participants.items()}
+        known = {each.lower(): name for name, each in self.addresses.items()}
         return known.get(address.lower(), address)
 
     def job(self, kind: Kind) -> int:
@@ -55,9 +51,9 @@ class Sources:
             raise MissingDataError(f"no {kind.name.lower()} was opened")
         return opened[-1].job_id
 
-    def of_kind(self, kind: str) -> list[tuple[str, str]]:
-        """Return (name, address) for every participant of a kind."""
-        return [(name, each["address"]) for name, each in self.participants.items() if each["kind"] == kind]
+    def playing(self, part: Part) -> list[tuple[str, str]]:
+        """Return (name, address) for every participant with this part."""
+        return [(name, self.addresses[name]) for name in names(part)]
 
     def settlement(self, job: int) -> events.RoundSettled:
         """Return a job's latest `RoundSettled` event. Raises MissingDataError."""
@@ -74,14 +70,6 @@ class Sources:
     def slashed(self, role: Role, address: str) -> int:
         """Return the total slashed from an address's stake in a role, in wei."""
         return sum(event.amount for event in self.history.find(events.Slashed, role=role, operator=address))
-
-
-def chain_facts(sources: Sources) -> dict[str, Any]:
-    """Return whether each contract has code."""
-    rpc = sources.client.rpc
-    addresses = sources.client.deployment.addresses
-    codes = {name: rpc.request("eth_getCode", address, "latest") for name, address in addresses.items()}
-    return {"contracts": {name: code not in {"0x", ""} for name, code in codes.items()}}
 
 
 def scoring_facts(sources: Sources) -> dict[str, Any]:
@@ -101,41 +89,55 @@ def contributor_facts(sources: Sources) -> dict[str, Any]:
     campaign = sources.job(Kind.CAMPAIGN)
     scores = Scores.read(sources.ipfs.get_node(Cid.parse(sources.settlement(campaign).result.evidence_cid)))
     facts = {}
-    for name, address in sources.of_kind("contributor"):
+    for name, address in sources.playing(Part.CONTRIBUTOR):
         entries = [entry for entry in scores.submissions if entry.contributor.lower() == address.lower()]
         revealed = sources.history.find(events.Revealed, job_id=campaign, contributor=address)
         facts[name] = {
             "items": sum(event.item_count for event in revealed),
             "accepted": sum(len(entry.accepted) for entry in entries),
+            "rejections": ", ".join(map(scores.explain, entries)),
+            "invited": any(entry.standing is not Standing.STRANGER for entry in entries),
             "paid_wei": sources.paid(address),
         }
     return facts
 
 
 def validator_facts(sources: Sources) -> dict[str, Any]:
-    """Return each validator's commits, reveals, payment and slashed stake."""
-    return {
-        name: {
-            "commits": len(sources.history.find(events.BallotCommitted, validator=address)),
+    """Return how many votes each validator has copied and revealed, its payment and its slashed stake."""
+    authors: dict[bytes, str] = {}
+    for event in sources.history.find(events.BallotCommitted):
+        authors.setdefault(event.commitment, event.validator)
+    facts = {}
+    for name, address in sources.playing(Part.VALIDATOR):
+        commits = sources.history.find(events.BallotCommitted, validator=address)
+        facts[name] = {
+            "copied": sum(authors[event.commitment] != address for event in commits),
             "reveals": len(sources.history.find(events.BallotRevealed, validator=address)),
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
-        for name, address in sources.of_kind("validator")
-    }
-
-
-def dataset_facts(sources: Sources) -> dict[str, Any]:
-    """Return the CID of the dataset that the job trained on, and its size without the reference."""
-    cid = training_facts(sources)["spec"]["dataset"]
-    return {"cid": cid, "items": len(open_dataset(sources.ipfs, Cid.parse(cid))) - REFERENCE_ITEMS}
+    return facts
 
 
 def training_facts(sources: Sources) -> dict[str, Any]:
-    """Return the training job's ID, its pay per sample and its spec."""
+    """Describe the training job, its run and its model. Raises MissingDataError."""
     job = sources.job(Kind.TRAINING)
     spec, terms = load_spec(sources.client, sources.ipfs, job)
-    return {"job": job, "rate_per_sample_wei": terms.rate_per_sample, "spec": spec.to_dict()}
+    steps = step_records(sources, job)
+    document = settlements.read(sources.ipfs, sources.settlement(job))
+    if not steps or not document.model:
+        raise MissingDataError("the job ended without a model")
+    return {
+        "spec": spec.to_dict(),
+        "rate_per_sample_wei": terms.rate_per_sample,
+        "rows": len(open_dataset(sources.ipfs, Cid.parse(spec.dataset))),
+        "model": document.model,
+        "steps": len(steps),
+        "false_steps": document.false_steps,
+        "attempts_began_at": [restart.step for restart in head_of(sources.history, job).restarts],
+        # Each of them has signed the digest of the state from which it started.
+        "signers_of_last_state": len(validly_signed(steps[max(steps)], Verifier().verify)),
+    }
 
 
 def claim_facts(sources: Sources) -> dict[str, Any]:
@@ -158,7 +160,7 @@ def trainer_facts(sources: Sources) -> dict[str, Any]:
     peers = {wallet: peer for peer, wallet in enrollment_of(sources.client, job).wallets.items()}
     expelled = head_of(sources.history, job).expelled
     facts = {}
-    for name, address in sources.of_kind("trainer"):
+    for name, address in sources.playing(Part.TRAINER):
         statement = document.statement(address)
         facts[name] = {
             **_work_of(peers.get(address, ""), steps),
@@ -185,10 +187,3 @@ def _work_of(peer: str, steps: Mapping[int, StepRecord]) -> dict[str, Any]:
         "restarts": len(rejoins),
         "steps_after_restart": len([step for step in worked if rejoins and step >= rejoins[-1]]),
     }
-
-
-def test_samples(path: Path) -> Samples:
-    """Load the sponsor's private test set, scaled like the job's dataset."""
-    with np.load(path) as arrays:
-        features = (arrays["X"] / MAX_PIXEL).astype(np.float32)
-        return Samples({"input": features, "label": arrays["y"].astype(np.int32)})

@@ -1,47 +1,52 @@
-"""The participants of the digits demo, and how they misbehave."""
+"""Who works for the demo's bank, and how and when they misbehave."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass
+from enum import StrEnum, auto
+
+STEPS = 100
+CRASH_STEP = 10  # early, so that the job outlasts the restart
+CHEAT_STEP = 60
+
+
+class Part(StrEnum):
+    """What a participant is paid for."""
+
+    CONTRIBUTOR = auto()
+    VALIDATOR = auto()
+    TRAINER = auto()
 
 
 @dataclass(frozen=True, slots=True)
 class Actor:
-    """A participant's part in the demo, as the report describes it.
-
-    Attributes:
-        name: Also names its wallet and directory.
-        kind: "sponsor", "contributor", "validator" or "trainer".
-        adversary: Its attack, if it is dishonest.
-        cpu_limit: The fraction of time that a trainer computes.
-        fate: "sigkill" for a trainer that is killed and restarted.
-    """
+    """A participant. Its `name` is also that of its wallet and directory, and an `attack` makes it a cheat."""
 
     name: str
-    kind: str
-    adversary: str = ""
-    cpu_limit: float = 1.0
-    fate: str = ""
+    part: Part
+    attack: str = ""
 
 
+PARTNER = Actor("cooperative", Part.CONTRIBUTOR)
+CRASHING = Actor("bob", Part.TRAINER)
 PARTICIPANTS = (
-    Actor("sponsor", "sponsor"),
-    Actor("honest-a", "contributor"),
-    Actor("honest-b", "contributor"),
-    Actor("noise", "contributor", adversary="noise"),
-    Actor("flipper", "contributor", adversary="flipped-labels"),
-    Actor("copier", "contributor", adversary="copies"),
+    PARTNER,
+    Actor("credit-union", Part.CONTRIBUTOR),
+    Actor("copier", Part.CONTRIBUTOR, attack="copies"),
+    Actor("liar", Part.CONTRIBUTOR, attack="wrong-labels"),
+    Actor("ann", Part.TRAINER),
+    CRASHING,
+    Actor("eve", Part.TRAINER, attack=f"sign-flip@{CHEAT_STEP}"),
     # Equal stakes give each validator exactly 6 of the 18 tickets, so the honest ones always have a quorum.
-    Actor("validator-a", "validator"),
-    Actor("validator-b", "validator"),
-    Actor("validator-c", "validator", adversary="copy-commitment"),
-    Actor("steady", "trainer"),
-    Actor("slow", "trainer", cpu_limit=1 / 5),
-    Actor("killed", "trainer", fate="sigkill"),
-    # Throttled so that its gradients cannot outweigh the honest ones, even while one honest trainer is down.
-    Actor("cheat", "trainer", adversary="sign-flip", cpu_limit=1 / 4),
+    Actor("vera", Part.VALIDATOR),
+    Actor("victor", Part.VALIDATOR),
+    Actor("idler", Part.VALIDATOR, attack="free-ride"),
 )
 
 
-def of_kind(roles: Sequence[Actor], *kinds: str) -> list[Actor]:
-    """Return the roles of these kinds, in order."""
-    return [role for role in roles if role.kind in kinds]
+def playing(part: Part) -> list[Actor]:
+    """Return the participants with this part, in order."""
+    return [actor for actor in PARTICIPANTS if actor.part is part]
+
+
+def names(part: Part) -> list[str]:
+    """Return their names."""
+    return [actor.name for actor in playing(part)]

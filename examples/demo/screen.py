@@ -1,12 +1,11 @@
-"""Terminal output of the demos: their progress, and a summary of the digits demo's report."""
+"""The progress of a demo in the terminal."""
 
 import shutil
 import sys
 import sysconfig
 import time
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 from rich.console import Console, Group
 from rich.live import Live
@@ -15,26 +14,16 @@ from rich.table import Column, Table
 from rich.text import Text
 
 from examples.demo.participants import PARTICIPANTS
-from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
 from hydra_node.errors import printable
 from hydra_node.system import terminal
 from hydra_node.system.processes import python_command
 from hydra_node.system.supervisor import Event
 
 _SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "attempt")
-_ROLES = {role.name: ", ".join(filter(None, (role.kind, role.adversary, role.fate))) for role in PARTICIPANTS}
+_ROLES = {actor.name: actor.part.value for actor in PARTICIPANTS}
 _MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
 _STEPS_PER_LINE = 10
-_ROW = "{:<12} {:<12} {:<28} {:>13} {:>10}"
-_RESULTS = {
-    "contributors": "{accepted} of {items} items accepted",
-    "validators": "{reveals} of {commits} votes revealed",
-    "trainers": "{samples} samples certified",
-}
 _PIPE_WIDTH = 1_000
-SUMMARY_COLUMNS = 100
-_MAX_FAILURES = 4
-"""Failed checks that are listed, so that the summary and the next prompt fit in 24 lines."""
 
 
 class Screen:
@@ -43,7 +32,6 @@ class Screen:
     def __init__(self, console: Console) -> None:
         self._console = console
         self._started = time.monotonic()
-        self._stage = ""
         self._next_step = 0
         self._latest: dict[str, str] = {}
         self._live = Live(console=console, refresh_per_second=4, transient=True) if console.is_terminal else None
@@ -59,8 +47,12 @@ class Screen:
 
     def stage(self, text: str) -> None:
         """Announce what happens next."""
-        self._stage = text
         self._print(text)
+        self._refresh()
+
+    def track(self, name: str, event: Event) -> None:
+        """Show a participant's event in the live table only."""
+        self._latest[name] = summarize_event(event)
         self._refresh()
 
     def event(self, name: str, event: Event) -> None:
@@ -87,7 +79,7 @@ class Screen:
         table = Table("participant", "role", "latest", expand=True, box=None, pad_edge=False)
         for name, latest in self._latest.items():
             table.add_row(name, _ROLES.get(name, ""), escape(latest))
-        self._live.update(Group(Text(self._stage, style="bold"), table))
+        self._live.update(Group(Text(), table))
 
 
 def hydra_node_command() -> str:
@@ -104,29 +96,6 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
     for row in rows:
         table.add_row(*(escape(printable(cell)) for cell in row))
     Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
-
-
-def print_report(console: Console, report: dict[str, Any], path: Path) -> None:
-    """Print a summary of one screen, ending with the failed checks and the verdict."""
-    lines = [_ROW.format("participant", "role", "result", "paid", "slashed")]
-    for section, result in _RESULTS.items():
-        for name, facts in report.get(section, {}).items():
-            paid = HYDRA_TOKEN.format(facts["paid_wei"])
-            slashed = HYDRA_TOKEN.format(facts["slashed_wei"]) if facts.get("slashed_wei") else "-"
-            lines.append(_ROW.format(name, section.removesuffix("s"), result.format(**facts), paid, slashed))
-    lines.append("")
-    if "model" in report:
-        accuracy = "test accuracy {test_accuracy:.1%} after {steps} steps; in one process {single_process_accuracy:.1%}"
-        lines.append(accuracy.format(**report["model"]))
-    failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
-    lines += [*failed[:_MAX_FAILURES], f"all {len(report['checks'])} checks, with details: {path}"]
-    verdict = f"{pluralize(len(failed), 'check')} FAILED" if failed else "every check passed"
-    balanced = "balanced" if report.get("books", {}).get("balanced") else "NOT balanced"
-    lines.append(f"{verdict}; accounts are {balanced}; {report.get('wall_s', 0):.0f} s")
-    for line in lines:
-        text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
-        text.truncate(SUMMARY_COLUMNS, overflow="ellipsis")
-        console.print(text, soft_wrap=True)
 
 
 def summarize_event(event: Event) -> str:

@@ -1,4 +1,4 @@
-"""The client of a cheat."""
+"""The client of a participant that must run only on a devnet."""
 
 import signal
 

@@ -10,7 +10,15 @@ import hydra_validator
 from examples.demo import program
 from examples.demo.adversaries.devnet import open_client
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, ResultProposed, TrainerJoined, VoteOpened
+from hydra_node.chain.bindings.events import (
+    Accepted,
+    BallotCommitted,
+    BallotRevealed,
+    Reported,
+    ResultProposed,
+    TrainerJoined,
+    VoteOpened,
+)
 from hydra_node.chain.bindings.structs import Ballot
 from hydra_node.chain.rewards import Reward, RewardTree
 from hydra_node.errors import HydraError
@@ -48,6 +56,30 @@ class CopyCommitment(JobAgent):
         """Check nothing."""
 
 
+class FreeRide(CopyCommitment):
+    """Computes nothing at all: it waits for the other members, and then repeats what they have said."""
+
+    async def _assess(self) -> float:
+        await self._watch.until(lambda: self._job.started_at)
+        return 0.0
+
+    async def _follow(self) -> None:
+        """Fetch and replay nothing."""
+
+    async def _report_holdings(self, opened: VoteOpened) -> None:
+        reports = self._history.find(Reported, vote_id=opened.vote_id)
+        if len(reports) == self._other_members:
+            await self._send(self._client.voting, "report", opened.vote_id, reports[0].holdings)
+
+    async def _commit(self, opened: VoteOpened) -> None:
+        if len(self._history.find(BallotCommitted, vote_id=opened.vote_id)) == self._other_members:
+            await super()._commit(opened)
+
+    @property
+    def _other_members(self) -> int:
+        return len(self._find(Accepted)) - 1
+
+
 class FalseResult(JobAgent):
     """Awards all rewards to itself and accuses every trainer."""
 
@@ -65,7 +97,7 @@ class FalseResult(JobAgent):
         return replace(honest, result=forged)
 
 
-ADVERSARIES = {"copy-commitment": CopyCommitment, "false-result": FalseResult}
+ADVERSARIES = {"copy-commitment": CopyCommitment, "free-ride": FreeRide, "false-result": FalseResult}
 
 
 def validator_class(name: str) -> type[JobAgent]:

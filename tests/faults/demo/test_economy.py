@@ -23,9 +23,9 @@ import pytest
 from rich.console import Console
 
 from examples.demo import cluster as clusters
-from examples.demo import digits
-from examples.demo.cluster import NODE, SPONSOR, Cluster, Node, with_defaults
-from examples.demo.participants import PARTICIPANTS, Actor, of_kind
+from examples.demo import participants, report, story
+from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
+from examples.demo.participants import PARTICIPANTS, Actor, Part, names
 from examples.demo.screen import Screen
 from examples.demo.supervision import Participant
 from harness.networks import NamespacesUnavailableError, Switch
@@ -37,17 +37,10 @@ from tests.support.paths import ROOT
 from tests.support.seeds import SEED
 
 MINUTES = float(os.environ.get("HYDRA_MINUTES", "0"))
-ROLES = (
-    *(replace(role, fate="") for role in PARTICIPANTS),  # fault injection already kills participants
-    Actor("honest-c", "contributor"),
-    Actor("fifth", "trainer"),
-    Actor("sixth", "trainer"),
-)
-FAULT_TARGETS = [role.name for role in ROLES if role.name != SPONSOR]
+ROLES = (*PARTICIPANTS, *(Actor(name, Part.TRAINER) for name in ("fourth", "fifth", "sixth")))
+FAULT_TARGETS = [role.name for role in ROLES]
 MAX_SKEW_SECONDS = 300
 """Nodes tolerate twice this skew, see docs/explanation/p2p.md."""
-CAMPAIGN_TERMS = with_defaults(["--commit-seconds=600", "--reveal-seconds=600"], *digits.CAMPAIGN_TERMS)
-"""Long enough for repeated restarts. `TimeWarp` ends the windows early."""
 PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
 """A copied commitment can complete a quorum, so the grace period must outlast a partition or a restart."""
 BLOCK_SECONDS = 1
@@ -55,7 +48,8 @@ INTERRUPTED = 130
 RPC_FAULTS = 0.01
 """The fraction of requests that get a fault."""
 REQUIRED_CHECKS = (
-    *(f"contributor {role.name}" for role in of_kind(ROLES, "contributor")),
+    *(f"contributor {name}" for name in names(Part.CONTRIBUTOR)),
+    "of honest rows were accepted",
     "accounts balance",
     "equals its certified samples times the rate",
     "certified once",
@@ -114,11 +108,11 @@ class ChaosCluster(Cluster):
 
     async def claim(self) -> None:
         """Claim by command, since a participant restarted after its job waits for the next one."""
-        names = [role.name for role in of_kind(ROLES, "contributor", "trainer") if role.name in self.participants]
-        await asyncio.gather(*(self[name].stop() for name in names))
-        for name in names:
+        earners = [*names(Part.CONTRIBUTOR), *names(Part.TRAINER)]
+        await asyncio.gather(*(self[name].stop() for name in earners))
+        for name in earners:
             await self.spawn(Node(name), NODE, "claim")
-        await self.exits(*names)
+        await self.exits(*earners)
 
     async def _keep_alive(self, name: str) -> None:
         while True:
@@ -200,9 +194,9 @@ def flip_bit(block: Path, rng: random.Random) -> None:
 
 async def run_demo(seed: int, folder: Path, switch: Switch | None) -> dict[str, Any]:
     """Run the demo's stages under faults, with a faulty proxy before the chain, and return the report."""
-    started, screen = time.time(), Screen(Console(force_terminal=False))
-    trainers, validators = digits.nodes(ROLES, "trainer"), digits.nodes(ROLES, "validator")
-    contributors = [role.name for role in of_kind(ROLES, "contributor")]
+    screen = Screen(Console(force_terminal=False))
+    trainers, validators = story.nodes(Part.TRAINER), story.nodes(Part.VALIDATOR)
+    contributors = names(Part.CONTRIBUTOR)
     host = "127.0.0.1" if switch is None else switch.address(0)
     async with ChaosCluster.start(
         folder, trainers, validators, others=contributors, chain="anvil", listen=f"{host}:0"
@@ -211,20 +205,20 @@ async def run_demo(seed: int, folder: Path, switch: Switch | None) -> dict[str, 
         with FaultProxy(cluster.env["HYDRA_RPC"], Plan(seed, RPC_FAULTS), host) as proxy:
             cluster.env["HYDRA_RPC"] = proxy.url
             async with cluster.faults(seed):
-                dataset = await digits.collect_data(cluster, ROLES, seed, screen)
-                await digits.train(cluster, ROLES, dataset, seed, screen)
-                await digits.settle(cluster)
+                await story.find_the_gap(cluster, seed, screen)
+                await story.collect_data(cluster, screen)
+                await cluster.exits(SPONSOR)
             await cluster.claim()
             print(f"requests {proxy.seen}")
-            return await digits.compute_report(cluster, ROLES, started)
+            return await asyncio.to_thread(report.compute, cluster)
 
 
 async def run_once(seed: int, folder: Path, switch: Switch | None) -> None:
     """Run the demo once and assert the required checks."""
-    report = await run_demo(seed, folder, switch)
-    checks = [check for check in report["checks"] if any(name in check["name"] for name in REQUIRED_CHECKS)]
+    result = await run_demo(seed, folder, switch)
+    checks = [check for check in result["checks"] if any(name in check["name"] for name in REQUIRED_CHECKS)]
     assert len(checks) == len(REQUIRED_CHECKS)
-    for check in report["checks"]:
+    for check in result["checks"]:
         print("  ", "passed" if check["passed"] else "FAILED", check["name"], check["detail"])
     broken = [check for check in checks if not check["passed"]]
     assert not broken, f"seed {seed}, {folder}: {broken}"
@@ -244,7 +238,7 @@ def network() -> Iterator[Switch | None]:
 
 
 async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(digits, "CAMPAIGN_TERMS", CAMPAIGN_TERMS)
+    monkeypatch.setattr(participants, "PARTICIPANTS", ROLES)
     monkeypatch.setattr(clusters, "PARAMETERS", PARAMETERS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:

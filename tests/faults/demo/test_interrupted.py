@@ -15,9 +15,9 @@ import pytest
 from tests.support.paths import ROOT
 
 MOMENTS = [
-    ("contributors commit", signal.SIGINT, 130),
-    ("trainers train", signal.SIGTERM, 130),
-    ("contributors reveal", signal.SIGKILL, -signal.SIGKILL),
+    ("trains a first model", signal.SIGINT, 130),
+    ("share the work", signal.SIGTERM, 130),
+    ("submit true records", signal.SIGKILL, -signal.SIGKILL),
 ]
 END_SECONDS = 60.0  # a participant may retry the stopped chain for 30 s
 

@@ -1,17 +1,20 @@
-"""Each of the demo's checks can fail, including when its report section is missing."""
+"""Each of the demo's checks can fail, including when its report section is missing, and its summary says so."""
 
 from __future__ import annotations
 
 import copy
+from dataclasses import asdict
+from pathlib import Path
 from typing import Any
 
 import pytest
+from rich.console import Console
 
 from examples.demo.checks import evaluate
-
-
-def participant(kind: str, adversary: str = "", cpu_limit: float = 1.0, fate: str = "") -> dict[str, Any]:
-    return {"kind": kind, "adversary": adversary, "cpu_limit": cpu_limit, "fate": fate}
+from examples.demo.participants import STEPS
+from examples.demo.summary import print_report
+from examples.demo.tables import BANK, NEGLECTED
+from examples.loans import PROFILES
 
 
 def trainer(**facts: Any) -> dict[str, Any]:
@@ -29,55 +32,48 @@ def trainer(**facts: Any) -> dict[str, Any]:
 
 
 def contributor(accepted: int, paid: int) -> dict[str, Any]:
-    return {"items": 100, "accepted": accepted, "score": 1.0, "paid_wei": paid}
+    return {"items": 100, "accepted": accepted, "paid_wei": paid, "invited": False, "rejections": "100 exact duplicate"}
+
+
+def results(overall: float, neglected: float) -> dict[str, Any]:
+    groups = {f"work={work}, outcome={outcome}": 0.95 for work, outcome in PROFILES} | {NEGLECTED: neglected}
+    return {"rows": 900, "overall": overall, "groups": groups, "worst": NEGLECTED, "warnings": []}
 
 
 def good_report() -> dict[str, Any]:
     escrow = {"deposited": 10, "paid": 6, "refunded": 4, "slashed": 0, "remaining": 0, "balanced": True}
     return {
-        "processes": 99,
-        "cast": {
-            "sponsor": participant("sponsor"),
-            "honest": participant("contributor"),
-            "noise": participant("contributor", "noise"),
-            "copier": participant("contributor", "copies"),
-            "flipper": participant("contributor", "flipped-labels"),
-            "va": participant("validator"),
-            "vc": participant("validator", "copy-commitment"),
-            "steady": participant("trainer"),
-            "slow": participant("trainer", cpu_limit=0.3),
-            "killed": participant("trainer", fate="sigkill"),
-            "cheat": participant("trainer", "sign-flip"),
-        },
-        "chain": {"contracts": {"JobEscrow": True}},
+        "failure": "",
+        "wall_s": 100.0,
+        "before": results(0.76, 0.02),
+        "after": results(0.96, 0.94),
         "contributors": {
-            "honest": contributor(95, 9),
-            "noise": contributor(0, 0),
-            "copier": contributor(2, 1),
-            "flipper": contributor(8, 1),
+            "cooperative": contributor(90, 9),
+            "credit-union": contributor(90, 9),
+            "copier": contributor(0, 0),
+            "liar": contributor(0, 0),
         },
         "scoring": {"decided_by": "committee", "backing": 2, "total": 3},
         "validators": {
-            "va": {"commits": 1, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
-            "vc": {"commits": 1, "reveals": 0, "paid_wei": 0, "slashed_wei": 0},
+            "vera": {"copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
+            "victor": {"copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
+            "idler": {"copied": 1, "reveals": 0, "paid_wei": 0, "slashed_wei": 0},
         },
-        "dataset": {"items": 105, "cid": "bafy"},
-        "training": {"rate_per_sample_wei": 2, "spec": {"shares": "rl"}},
+        "training": {
+            "rate_per_sample_wei": 2,
+            "spec": {"shares": "rl"},
+            "rows": sum(BANK) + 180,
+            "steps": STEPS,
+            "false_steps": [],
+            "attempts_began_at": [0, 4],
+            "signers_of_last_state": 2,
+        },
         "trainers": {
-            "steady": trainer(),
-            "slow": trainer(steps=3),
-            "killed": trainer(restarts=1, steps_after_restart=4),
-            "cheat": trainer(samples=40, paid_wei=80, slashed_wei=9, expelled=True, offence="signed a false gradient"),
+            "ann": trainer(),
+            "bob": trainer(restarts=1, steps_after_restart=4),
+            "eve": trainer(samples=40, paid_wei=80, slashed_wei=10**20, expelled=True, offence="a false gradient"),
         },
         "claims": {"1": {"published_wei": 6, "claimed_wei": 6}, "2": {"published_wei": 6, "claimed_wei": 6}},
-        "model": {
-            "test_accuracy": 0.96,
-            "single_process_accuracy": 0.97,
-            "steps": 10,
-            "planned_steps": 10,
-            "attempts_began_at": [0, 4],
-            "signers_of_last_state": 3,
-        },
         "books": {"accounts": {"escrow of job 1": escrow, "escrow of job 2": escrow}, "balanced": True},
     }
 
@@ -88,35 +84,36 @@ def test_valid_report_passes_every_check() -> None:
 
 
 BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
-    (("chain", "contracts", "JobEscrow"), False, "every contract"),
-    (("processes",), 5, "every participant"),
-    (("contributors", "honest", "accepted"), 89, "contributor honest"),
-    (("contributors", "noise", "accepted"), 6, "contributor noise"),
-    (("contributors", "copier", "accepted"), 6, "contributor copier"),
-    (("contributors", "flipper", "accepted"), 11, "contributor flipper"),
-    (("contributors", "honest", "paid_wei"), 0, "accepted contributors are paid"),
+    (("failure",), "sponsor exited", "every stage"),
+    (("contributors", "cooperative", "accepted"), 89, "at least 90%"),
+    (("contributors", "copier", "accepted"), 1, "contributor copier"),
+    (("contributors", "liar", "paid_wei"), 1, "contributor liar"),
+    (("contributors", "liar", "items"), 0, "contributor liar"),
+    (("contributors", "credit-union", "paid_wei"), 0, "contributor credit-union"),
     (("scoring", "decided_by"), "jury", "the scoring round passed"),
     (("scoring", "backing"), 1, "the scoring round passed"),
-    (("validators", "vc", "reveals"), 1, "validator vc"),
-    (("validators", "vc", "paid_wei"), 1, "validator vc"),
-    (("validators", "va", "paid_wei"), 0, "honest validators"),
-    (("dataset", "items"), 104, "the accepted items became"),
-    (("model", "steps"), 9, "every step of the training"),
-    (("model", "attempts_began_at"), [0, 0], "the training was never restarted"),
-    (("model", "signers_of_last_state"), 1, "members began the last step bit-identical"),
-    (("trainers", "killed", "restarts"), 0, "trainer killed"),
-    (("trainers", "killed", "steps_after_restart"), 0, "trainer killed"),
-    (("trainers", "slow", "steps"), 1, "trainer slow"),
-    (("trainers", "cheat", "expelled"), False, "trainer cheat"),
-    (("trainers", "cheat", "offence"), "", "trainer cheat"),
-    (("trainers", "cheat", "paid_wei"), 0, "every trainer's claim"),
-    (("trainers", "steady", "expelled"), True, "no honest trainer was accused"),
-    (("trainers", "cheat", "slashed_wei"), 0, "trainer cheat"),
-    (("trainers", "steady", "slashed_wei"), 1, "no honest trainer was accused"),
-    (("trainers", "steady", "paid_wei"), 199, "every trainer's claim"),
+    (("validators", "idler", "reveals"), 1, "validator idler"),
+    (("validators", "idler", "paid_wei"), 1, "validator idler"),
+    (("validators", "vera", "paid_wei"), 0, "honest validators"),
+    (("training", "rows"), sum(BANK), "the job's data"),
+    (("training", "false_steps"), [61], "no false step"),
+    (("training", "steps"), 9, "every step of the training"),
+    (("training", "attempts_began_at"), [0, 0], "the training was never restarted"),
+    (("training", "signers_of_last_state"), 1, "members began the last step bit-identical"),
+    (("trainers", "bob", "restarts"), 0, "trainer bob"),
+    (("trainers", "bob", "steps_after_restart"), 0, "trainer bob"),
+    (("trainers", "eve", "expelled"), False, "trainer eve"),
+    (("trainers", "eve", "offence"), "", "trainer eve"),
+    (("trainers", "eve", "paid_wei"), 0, "every trainer's claim"),
+    (("trainers", "ann", "expelled"), True, "no honest trainer was accused"),
+    (("trainers", "eve", "slashed_wei"), 0, "trainer eve"),
+    (("trainers", "ann", "slashed_wei"), 1, "no honest trainer was accused"),
+    (("trainers", "ann", "paid_wei"), 199, "every trainer's claim"),
     (("claims", "2", "claimed_wei"), 5, "all published rewards"),
-    (("model", "test_accuracy"), 0.92, "test accuracy is at least"),
-    (("model", "single_process_accuracy"), 0.999, "test accuracy is within"),
+    (("before", "groups", NEGLECTED), 0.41, "the first model fails"),
+    (("after", "groups", NEGLECTED), 0.74, "the paid model serves"),
+    (("after", "overall"), 0.75, "the accuracy over all groups"),
+    (("after", "warnings"), ["1 of the 900 test rows also occur in the training data"], "nobody trained on"),
     (("books", "accounts", "escrow of job 1", "remaining"), 1, "unspent escrow was refunded"),
     (("books", "balanced"), False, "all accounts balance"),
 ]
@@ -133,7 +130,7 @@ def test_each_violation_fails_its_check(path: tuple[str, ...], value: Any, named
     assert any(name.startswith(named) for name in failed), failed
 
 
-@pytest.mark.parametrize("part", ["contributors", "scoring", "validators", "dataset", "trainers", "model", "books"])
+@pytest.mark.parametrize("part", ["contributors", "scoring", "validators", "after", "trainers", "training", "books"])
 def test_missing_section_fails_a_check(part: str) -> None:
     report = copy.deepcopy(good_report())
     del report[part]
@@ -144,7 +141,29 @@ def test_missing_section_fails_a_check(part: str) -> None:
 
 def test_missing_section_reports_the_reason() -> None:
     report = good_report()
-    del report["model"]
-    report["missing"] = {"model": "MissingDataError: the job ended without a model"}
+    del report["training"]
+    report["missing"] = {"training": "MissingDataError: the job ended without a model"}
     failed = [check.detail for check in evaluate(report) if not check.passed]
     assert failed and set(failed) == {"missing: MissingDataError: the job ended without a model"}
+
+
+def summary(report: dict[str, Any]) -> list[str]:
+    console = Console(width=200)
+    with console.capture() as told:
+        print_report(console, {**report, "checks": list(map(asdict, evaluate(report)))}, Path("report.json"))
+    lines = told.get().splitlines()
+    assert len(lines) < 24 and max(map(len, lines)) <= 100, "it must fit one screen"
+    return [" ".join(line.split()) for line in lines]
+
+
+def test_the_summary_says_why_cheats_earn_nothing_and_ends_with_the_gain() -> None:
+    lines = summary(good_report())
+    assert "copier contributor 0.00 all records rejected: 100 exact duplicate" in lines
+    assert "idler validator 0.00 copied sealed votes, which only their authors can open" in lines
+    assert any(line.startswith("eve trainer -100.00 forged a step") for line in lines)
+    assert lines[-1] == "freelancers who repay (the missing group) 2% 94%"
+
+
+@pytest.mark.parametrize(("known", "verdict"), [(good_report(), "1 check FAILED"), ({}, "7 checks FAILED")])
+def test_the_summary_of_a_failed_demo_ends_with_the_failure(known: dict[str, Any], verdict: str) -> None:
+    assert summary(known | {"failure": "long\n" * 50})[-1].startswith(verdict)

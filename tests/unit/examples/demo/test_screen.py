@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
-from examples.demo.participants import PARTICIPANTS, of_kind
-from examples.demo.screen import Screen, hydra_node_command, print_report, summarize_event
+from examples.demo.screen import Screen, hydra_node_command, summarize_event
 
 SAID = [
     ({"event": "step", "step": 63, "loss": 0.41234, "share": 128}, "step 63, loss 0.412, share 128"),
@@ -39,35 +38,8 @@ def test_a_pipe_gets_milestones_and_every_tenth_step() -> None:
 def test_a_terminal_gets_a_table_of_latest_events() -> None:
     console = Console(force_terminal=True, width=100)
     with console.capture() as told, Screen(console) as screen:
-        screen.event("cheat", {"event": "step", "step": 3})
-    assert "trainer, sign-flip" in told.get() and "step 3" in told.get()
-
-
-@pytest.mark.parametrize(("failed", "words"), [(0, "every check passed;"), (1, "1 check FAILED"), (2, "2 checks")])
-def test_last_line_counts_failed_checks(failed: int, words: str) -> None:
-    checks = [{"name": "a", "passed": number >= failed, "detail": ""} for number in range(3)]
-    console = Console(width=200)
-    with console.capture() as told:
-        print_report(console, {"checks": checks}, Path("report.json"))
-    assert told.get().splitlines()[-1].startswith(words)
-
-
-@pytest.mark.parametrize("passed", [True, False])
-def test_summary_fits_one_screen(passed: bool) -> None:
-    counts = dict.fromkeys(("items", "accepted", "commits", "reveals", "samples"), 25869)
-    facts = {**counts, "paid_wei": 494336583449408907460, "slashed_wei": 10**20}
-    report: dict = {
-        f"{kind}s": {role.name: facts for role in of_kind(PARTICIPANTS, kind)}
-        for kind in ("contributor", "validator", "trainer")
-    }
-    report["model"] = {"test_accuracy": 0.96, "single_process_accuracy": 0.97, "steps": 180}
-    report["checks"] = [{"name": "a check", "passed": passed, "detail": "long\n" * 50}] * 26
-    console = Console(width=200)
-    with console.capture() as told:
-        print_report(console, report, Path("report.json"))
-    lines = told.get().splitlines()
-    assert len(lines) < 24 and max(map(len, lines)) <= 100
-    assert told.get().count("494.33 HYDRA") == 12 and ("FAILED: a check" in told.get()) != passed
+        screen.event("eve", {"event": "step", "step": 3})
+    assert "trainer" in told.get() and "step 3" in told.get()
 
 
 def test_the_suggested_command_needs_no_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -1,0 +1,79 @@
+"""The last screen of the main demo: who earned what and why, and what became of the model."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+from rich.console import Console
+from rich.text import Text
+
+from examples.demo.checks import Report
+from examples.demo.participants import Part
+from examples.demo.tables import NEGLECTED
+from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
+
+COLUMNS = 100
+_MAX_FAILURES = 4
+_PAY = "{:<13} {:<12} {:>7}  {}"
+_ACCURACY = "{:<52} {:>7} {:>7}"
+# Approving more loans has a price, so every group is shown.
+_GROUPS = {
+    "work=employed, outcome=repaid": "employees who repay",
+    "work=employed, outcome=defaulted": "employees who default",
+    "work=freelance, outcome=defaulted": "freelancers who default",
+    NEGLECTED: "freelancers who repay (the missing group)",
+}
+
+
+def print_report(console: Console, report: Report, path: Path) -> None:
+    """Print the pay, the verdict of the checks and, if they have passed, the accuracy before and after."""
+    lines = ["", *_pay(report), ""]
+    failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
+    if failed:
+        lines += [*failed[:_MAX_FAILURES], f"{pluralize(len(failed), 'check')} FAILED: {path}"]
+    else:
+        lines.append(f"After {report['wall_s']:.0f} s, the accounts balance and every check passed: {path}")
+        lines += ["", *_accuracy(report["before"], report["after"])]
+    for line in lines:
+        text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
+        if line in failed:
+            text.truncate(COLUMNS, overflow="ellipsis")
+        console.print(text, soft_wrap=True)
+
+
+def _pay(report: Report) -> Iterator[str]:
+    yield _PAY.format("Who", "Role", "HYDRA", "Why")
+    reasons = {Part.CONTRIBUTOR: _contributed, Part.TRAINER: _trained, Part.VALIDATOR: _validated}
+    for part, explain in reasons.items():
+        for name, facts in report.get(f"{part}s", {}).items():
+            tokens = (facts["paid_wei"] - facts.get("slashed_wei", 0)) / HYDRA_TOKEN.unit
+            yield _PAY.format(name, part, f"{tokens:.2f}", explain(facts))
+
+
+def _contributed(facts: Mapping[str, Any]) -> str:
+    if not facts["accepted"]:
+        return f"all records rejected: {facts['rejections']}"
+    text = f"{facts['accepted']} of {facts['items']} records accepted"
+    return f"{text}, with a bonus as an invited partner" if facts["invited"] else text
+
+
+def _trained(facts: Mapping[str, Any]) -> str:
+    if facts["slashed_wei"]:
+        return f"forged a step and lost the stake; {HYDRA_TOKEN.format(facts['paid_wei'])} for earlier work"
+    text = f"trained on {facts['samples']:,} samples"
+    return f"{text}, before and after a crash" if facts["steps_after_restart"] else text
+
+
+def _validated(facts: Mapping[str, Any]) -> str:
+    if facts["reveals"]:
+        return f"checked the work, and cast {pluralize(facts['reveals'], 'vote')}"
+    if facts["copied"]:
+        return "copied sealed votes, which only their authors can open"
+    return "cast no vote in time"
+
+
+def _accuracy(before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[str]:
+    yield _ACCURACY.format(f"Accuracy on {after['rows']} loans that nobody trained on", "Before", "After")
+    yield _ACCURACY.format("everybody", f"{before['overall']:.0%}", f"{after['overall']:.0%}")
+    for group, label in _GROUPS.items():
+        yield _ACCURACY.format(label, f"{before['groups'][group]:.0%}", f"{after['groups'][group]:.0%}")

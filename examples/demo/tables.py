@@ -1,0 +1,39 @@
+"""The demo's made-up loan records. `examples/loans.py` explains why a model of the bank's is unfair."""
+
+from pathlib import Path
+
+import numpy as np
+
+from examples.loans import Row, borrowers, write_table
+
+NEGLECTED = "work=freelance, outcome=repaid"
+"""The group that the bank's records lack, as an evaluation names it."""
+
+# Employees who repaid and who defaulted, and then freelancers who repaid and who defaulted.
+BANK = (250, 150, 0, 60)
+TEST = (400, 200, 200, 100)
+COOPERATIVE = (0, 0, 120, 40)
+CREDIT_UNION = (50, 30, 0, 20)  # uninvited, so validators would doubt rows that contradict the bank's
+MISLABELED = (60, 40, 0, 0)
+COPIED_ROWS = 100
+_OPPOSITE: dict[object, str] = {"repaid": "defaulted", "defaulted": "repaid"}
+
+
+def draw(seed: int) -> dict[str, list[Row]]:
+    """Return the bank's records, its test set and each contributor's submission, by name."""
+    random = np.random.default_rng(seed)
+    bank = borrowers(random, BANK)
+    return {
+        "bank": bank,
+        "test": borrowers(random, TEST),
+        "cooperative": borrowers(random, COOPERATIVE),
+        "credit-union": borrowers(random, CREDIT_UNION),
+        "copier": [bank[index] for index in random.choice(len(bank), COPIED_ROWS, replace=False)],
+        "liar": [[*inputs, _OPPOSITE[outcome]] for *inputs, outcome in borrowers(random, MISLABELED)],
+    }
+
+
+def write(folder: Path, seed: int) -> None:
+    """Write each table to NAME.csv in an existing folder."""
+    for name, rows in draw(seed).items():
+        write_table(folder / f"{name}.csv", rows)
