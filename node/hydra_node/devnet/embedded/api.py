@@ -1,5 +1,6 @@
 """The JSON-RPC methods of the embedded chain. They run in several threads."""
 
+import asyncio
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Annotated, Any, cast
@@ -179,6 +180,7 @@ class EthApi:
         self._chain = producer.chain
         # Every participant polls the same views, and py-evm takes tens of milliseconds for each.
         self._cached_output = lru_cache(32)(self._output)
+        self._estimating = asyncio.Lock()
 
     def methods(self) -> dict[str, Callable[..., Any]]:
         return {
@@ -218,8 +220,11 @@ class EthApi:
     def _output(self, message: SimulatedCall, number: int) -> str:
         return f"0x{execute(self._state(number), message).output.hex()}"
 
-    def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
-        return hex(estimate(self._state(tag), message))
+    async def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
+        # Estimates that share the GIL all end late. While a job's settlement is late, ever more participants try to
+        # send it themselves. In turn, the first one gets through.
+        async with self._estimating:
+            return hex(await asyncio.to_thread(lambda: estimate(self._state(tag), message)))
 
     def _send(self, raw: Data) -> str:
         try:
