@@ -1,4 +1,4 @@
-"""The runner of both demos: a private devnet on which every participant runs the command line in its own process.
+"""The runner of both demos: a private devnet on which every participant runs in its own process.
 
 Example:
     async with Cluster.start(folder, [Node("a"), Node("b")], [Node("validator")]) as cluster:

@@ -110,10 +110,12 @@ def validator_facts(sources: Sources) -> dict[str, Any]:
     facts = {}
     for name, address in sources.playing(Part.VALIDATOR):
         commits = sources.history.find(events.BallotCommitted, validator=address)
+        bounties = sources.history.find(events.AccuserRewarded, accuser=address)
         facts[name] = {
             "copied": sum(authors[event.commitment] != address for event in commits),
             "reveals": len(sources.history.find(events.BallotRevealed, validator=address)),
-            "paid_wei": sources.paid(address),
+            "paid_wei": sources.paid(address) + sum(event.amount for event in bounties),
+            "convictions": len(bounties),
             "slashed_wei": sources.slashed(Role.VALIDATOR, address),
         }
     return facts

@@ -23,7 +23,7 @@ INTERRUPTED = 130
 EXIT_GRACE_SECONDS = 3.0
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print output as JSON, one object per line.")]
-Seed = Annotated[int, typer.Option(min=0, help="Random seed for the data split.")]
+Seed = Annotated[int, typer.Option(min=0, help="Random seed for the data.")]
 
 
 def start(command: Callable[..., None], *, extra_options: bool = False) -> None:

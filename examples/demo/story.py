@@ -119,7 +119,7 @@ def describe_incident(name: str, event: Event) -> str:
     """Return a sentence about a trainer's return or expulsion, which come in no fixed order, or else ""."""
     match event:
         case {"event": "joined", "message": str(message)} if message.startswith("rejoined"):
-            return f"Restarted, {name} rejoins the job."
+            return f"Trainer {name} is back, and rejoins the job."
         case {"event": "expelled"}:
             return f"Validators recompute each step, and catch {name} forging one. They discard it and expel {name}."
     return ""

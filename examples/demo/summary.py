@@ -46,8 +46,12 @@ def _pay(report: Report) -> Iterator[str]:
     reasons = {Part.CONTRIBUTOR: _contributed, Part.TRAINER: _trained, Part.VALIDATOR: _validated}
     for part, explain in reasons.items():
         for name, facts in report.get(f"{part}s", {}).items():
-            tokens = (facts["paid_wei"] - facts.get("slashed_wei", 0)) / HYDRA_TOKEN.unit
-            yield _PAY.format(name, part, f"{tokens:.2f}", explain(facts))
+            gain = facts["paid_wei"] - facts.get("slashed_wei", 0)
+            yield _PAY.format(name, part, _tokens(gain), explain(facts))
+
+
+def _tokens(wei: int) -> str:
+    return f"{wei / HYDRA_TOKEN.unit:.2f}"
 
 
 def _contributed(facts: Mapping[str, Any]) -> str:
@@ -59,16 +63,18 @@ def _contributed(facts: Mapping[str, Any]) -> str:
 
 def _trained(facts: Mapping[str, Any]) -> str:
     if facts["slashed_wei"]:
-        return f"forged a step and lost the stake; {HYDRA_TOKEN.format(facts['paid_wei'])} for earlier work"
+        return f"forged a step and lost the stake; got {_tokens(facts['paid_wei'])} for honest steps"
     text = f"trained on {facts['samples']:,} samples"
     return f"{text}, before and after a crash" if facts["steps_after_restart"] else text
 
 
 def _validated(facts: Mapping[str, Any]) -> str:
+    if facts["convictions"]:
+        return "checked the work, and was the first to report the forgery"
     if facts["reveals"]:
-        return f"checked the work, and cast {pluralize(facts['reveals'], 'vote')}"
+        return "checked the work"
     if facts["copied"]:
-        return "copied sealed votes, which only their authors can open"
+        return "checked nothing, and could not open the sealed votes it copied"
     return "cast no vote in time"
 
 

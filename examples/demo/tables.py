@@ -23,14 +23,17 @@ def draw(seed: int) -> dict[str, list[Row]]:
     """Return the bank's records, its test set and each contributor's submission, by name."""
     random = np.random.default_rng(seed)
     bank = borrowers(random, BANK)
-    return {
+    test = borrowers(random, TEST)
+    public = {
         "bank": bank,
-        "test": borrowers(random, TEST),
         "cooperative": borrowers(random, COOPERATIVE),
         "credit-union": borrowers(random, CREDIT_UNION),
         "copier": [bank[index] for index in random.choice(len(bank), COPIED_ROWS, replace=False)],
         "liar": [[*inputs, _OPPOSITE[outcome]] for *inputs, outcome in borrowers(random, MISLABELED)],
     }
+    # Now and then, two made-up borrowers are equal by chance.
+    known = {tuple(row[:-1]) for rows in public.values() for row in rows}
+    return {**public, "test": [row for row in test if tuple(row[:-1]) not in known]}
 
 
 def write(folder: Path, seed: int) -> None:

@@ -55,9 +55,9 @@ def good_report() -> dict[str, Any]:
         },
         "scoring": {"decided_by": "committee", "backing": 2, "total": 3},
         "validators": {
-            "vera": {"copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
-            "victor": {"copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
-            "idler": {"copied": 1, "reveals": 0, "paid_wei": 0, "slashed_wei": 0},
+            "vera": {"convictions": 0, "copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
+            "victor": {"convictions": 0, "copied": 0, "reveals": 1, "paid_wei": 5, "slashed_wei": 0},
+            "idler": {"convictions": 0, "copied": 1, "reveals": 0, "paid_wei": 0, "slashed_wei": 0},
         },
         "training": {
             "rate_per_sample_wei": 2,
@@ -159,7 +159,7 @@ def summary(report: dict[str, Any]) -> list[str]:
 def test_the_summary_says_why_cheats_earn_nothing_and_ends_with_the_gain() -> None:
     lines = summary(good_report())
     assert "copier contributor 0.00 all records rejected: 100 exact duplicate" in lines
-    assert "idler validator 0.00 copied sealed votes, which only their authors can open" in lines
+    assert "idler validator 0.00 checked nothing, and could not open the sealed votes it copied" in lines
     assert any(line.startswith("eve trainer -100.00 forged a step") for line in lines)
     assert lines[-1] == "freelancers who repay (the missing group) 2% 94%"
 
