@@ -6,7 +6,6 @@ PIP_ARGS ?=
 TORCH ?= cpu
 CHAIN ?= embedded
 SEED ?= 1
-SEEDS ?= 1
 MINUTES ?= 60
 WORKERS ?= 2
 
@@ -31,6 +30,7 @@ LINT := style layers types javascript
 # The longest part of the gate starts first.
 PARTS := python $(LINT) contracts
 RELEASE := build/release
+REHEARSAL := build/rehearsal
 
 # Each file records that an environment is installed.
 RUNTIME := $(VENV)/.installed
@@ -43,7 +43,7 @@ WINE := build/windows/.installed
 ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
-.PHONY: help demo demo-finetune test install lint verify test-attacks test-phones test-testnet chaos generate docs bench \
+.PHONY: help demo demo-finetune test install lint verify test-attacks test-phones rehearsal chaos generate docs bench \
 	test-windows test-arm release clean data _python $(LINT:%=_%) _contracts _smoke _slow _schedules
 
 help:
@@ -83,8 +83,8 @@ test-attacks: $(NODE) ## play the known attacks on the protocol and print who ga
 test-phones: $(NODE) ## emulated phones give photos and train a paid job through a gateway (needs Chromium)
 	$(PYTEST) -rP tests/browser/gateway
 
-test-testnet: $(NODE) ## a campaign and a job under the testnet profile, behind a faulty endpoint (SEED=n SEEDS=count)
-	HYDRA_SEEDS=$(SEEDS) $(PYTEST) -n $(WORKERS) --maxschedchunk 1 -rfEP tests/faults/testnet
+rehearsal: $(NODE) $(REHEARSAL)/.installed ## friends follow the testnet guide while their machines fail (needs root; SEED=n MINUTES=60)
+	HYDRA_MINUTES=$(MINUTES) HYDRA_EXPECTED_SKIPS= $(PYTEST) -s -m stress tests/rehearsal
 
 test-windows: $(WINE) ## under Wine: the unit tests, and a Windows trainer, contributor and sponsor in paid jobs
 	HYDRA_SEED=$(SEED) build/windows/python -m pytest --hypothesis-seed=$(SEED) $(PARALLEL) \
@@ -184,6 +184,25 @@ $(WINE): $(DEV) scripts/wine.sh
 
 $(ARM): $(DEV) scripts/arm.sh
 	scripts/arm.sh
+	@touch $@
+
+# Each role of the rehearsal gets the wheel with only its own extra. The wheel is built from the source distribution.
+$(REHEARSAL)/.installed: $(DEV) scripts/wine.sh $(wildcard $(shell git ls-files node validator 2>/dev/null)) \
+		| $(REHEARSAL)/sponsor/.torch $(REHEARSAL)/validator/.torch
+	$(VENV)/bin/uv build --quiet --clear --python $(PY) --out-dir $(@D)/dist
+	$(PYTHON) -m venv --without-pip $(@D)/base
+	$(call install_wheel,base,)
+	$(call install_wheel,sponsor,[sponsor])
+	$(call install_wheel,validator,[validator])
+	scripts/wine.sh $(@D)/windows $(@D)/dist/*.whl
+	@touch $@
+
+install_wheel = $(VENV)/bin/uv pip install --quiet --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \
+	"$$(echo $(REHEARSAL)/dist/*.whl)$(2)"
+
+$(REHEARSAL)/%/.torch: | $(PY)
+	$(PYTHON) -m venv $(@D)
+	$(call install_torch,$(@D))
 	@touch $@
 
 $(SLITHER): | $(PY)

@@ -79,6 +79,10 @@ class Network(ABC):
         """Return the command prefix that runs a program on `host`."""
         return ["ip", "netns", "exec", self._namespace(host)]
 
+    def pids(self, host: int) -> list[int]:
+        """Return the IDs of the processes on `host`."""
+        return [int(pid) for pid in ip("netns", "pids", self._namespace(host)).split()]
+
     @contextlib.contextmanager
     def joined(self, host: int) -> Iterator[None]:
         """Run this thread, and anything it spawns, on `host` within the context."""

@@ -4,9 +4,13 @@
 #
 #     build/windows/python-base -m hydra_node --version    # the base installation, as a volunteer has it
 #     build/windows/python -m pytest tests/unit/system     # also pytest and the extras, which make the tests' models
+#
+# `scripts/wine.sh FOLDER WHEEL` instead builds only FOLDER/python-base, and installs the wheel into it.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-folder=$PWD/build/windows
+target=${1:-build/windows}
+wheel=${2:-}
+folder=$PWD/$target
 version=3.12
 
 require() {
@@ -50,15 +54,20 @@ chmod +x "$folder/wine"
 # Users install into a virtual environment, whose python.exe is only a launcher. So the tests do too.
 environment() {
     local name=$1 packages=$folder/$1.venv/Lib/site-packages
-    "$folder/wine" "$cpython/python.exe" -m venv --without-pip "build/windows/$name.venv"
+    "$folder/wine" "$cpython/python.exe" -m venv --without-pip "$target/$name.venv"
     .venv/bin/uv pip install --quiet --python .venv/bin/python --target "$packages" --constraints requirements.lock \
-        --python-platform windows --python-version $version --editable "${@:2}"
-    # The editable installation has recorded paths of Linux.
-    rm "$packages"/__editable__*
-    printf '../../../../../%s\n' node validator >"$packages/hydra.pth"
+        --python-platform windows --python-version $version "${@:2}"
+    if [[ $2 == --editable ]]; then  # which has recorded paths of Linux
+        rm "$packages"/__editable__*
+        printf '../../../../../%s\n' node validator >"$packages/hydra.pth"
+    fi
     printf '#!/bin/sh\nexec "$(dirname "$0")/wine" "$0.venv/Scripts/python.exe" "$@"\n' >"$folder/$name"
     chmod +x "$folder/$name"
     "$folder/$name" -m hydra_node --version
 }
-environment python-base .
-environment python '.[sponsor,validator,devnet]' --group unit-tests
+if [[ $wheel ]]; then
+    environment python-base "$wheel"
+else
+    environment python-base --editable .
+    environment python --editable '.[sponsor,validator,devnet]' --group unit-tests
+fi

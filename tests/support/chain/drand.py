@@ -37,7 +37,7 @@ def true_answer(number: int) -> bytes:
 
 
 @contextmanager
-def drand_relay(answer: Callable[[int], bytes] = true_answer) -> Iterator[str]:
+def drand_relay(answer: Callable[[int], bytes] = true_answer, host: str = "127.0.0.1") -> Iterator[str]:
     """Serve /public/ROUND, and yield the URL."""
 
     class Handler(BaseHTTPRequestHandler):
@@ -46,7 +46,7 @@ def drand_relay(answer: Callable[[int], bytes] = true_answer) -> Iterator[str]:
             self.end_headers()
             self.wfile.write(answer(int(self.path.removeprefix("/public/"))))
 
-    yield from _serve(Handler)
+    yield from _serve(Handler, host)
 
 
 @contextmanager
@@ -64,12 +64,12 @@ def stalling_relay(seconds: float) -> Iterator[str]:
     yield from _serve(Handler)
 
 
-def _serve(handler: type[BaseHTTPRequestHandler]) -> Iterator[str]:
-    with ThreadingHTTPServer(("127.0.0.1", 0), handler) as server:
+def _serve(handler: type[BaseHTTPRequestHandler], host: str = "127.0.0.1") -> Iterator[str]:
+    with ThreadingHTTPServer((host, 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.05,))
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}"
+            yield f"http://{host}:{server.server_port}"
         finally:
             server.shutdown()
             thread.join()

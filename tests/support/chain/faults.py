@@ -1,6 +1,6 @@
 """What endpoints do to requests; see docs/reference/endpoints.md.
 
-A fault is a function from an `Exchange` to a `Reply`. To add one to `make test-testnet`, list it in `HOSTED_FAULTS`.
+A fault is a function from an `Exchange` to a `Reply`. To add one to `make rehearsal`, list it in `HOSTED_FAULTS`.
 """
 
 from __future__ import annotations

@@ -1,0 +1,1 @@
+"""`make rehearsal`: a group of friends follows docs/how-to/testnet.md for an hour. Start at `test_rehearsal`."""

@@ -1,0 +1,70 @@
+"""Who was paid what, according to the chain and the certified records. No node's own report is believed."""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from examples.demo import accounting
+from hydra_node.chain.bindings import events
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import read_api_address
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.protocol.jobs.segments import certified_samples
+from tests.rehearsal.chain import SUPPLY
+from tests.rehearsal.machines import CHEAT, CONTRIBUTORS, MACHINES, VALIDATORS, Friends
+
+
+def owed(friends: Friends, client: ChainClient, job: int) -> Counter[str]:
+    """Return the price of each wallet's certified samples, in a job that must have run to its end. Blocking."""
+    head = head_of(client.history, job)
+    terms = client.training.terms(job)
+    assert head.step == terms.steps, f"job {job} ended early"
+    keeper = VALIDATORS[0]
+    with (
+        friends.network.joined(MACHINES.index(keeper)),
+        IpfsClient(read_api_address(friends.node_folder(keeper))) as ipfs,
+    ):
+        samples = certified_samples(ipfs, head.certifications)
+    wallets = enrollment_of(client, job).wallets
+    return Counter({wallets[peer]: count * terms.rate_per_sample for peer, count in samples.items()})
+
+
+def paid(client: ChainClient, job: int, wallet: str) -> int:
+    return sum(claim.amount for claim in client.history.find(events.Claimed, job_id=job, account=wallet))
+
+
+def uncollected(client: ChainClient) -> int:
+    """Return the fees, bonds and refunds that wait in the escrow."""
+    return accounting.accounts(client.history.all(), str)["credits"].remaining
+
+
+def check_nothing_was_paid_twice(friends: Friends, client: ChainClient, jobs: int) -> None:
+    """Commands were repeated after crashes, and transactions after lost replies."""
+    find = client.history.find
+    assert len(find(events.JobOpened)) == len(find(events.JobEnded)) == jobs
+    for validator in VALIDATORS:
+        assert len(find(events.Staked, operator=friends.address(validator))) == 1
+    for contributor in CONTRIBUTORS:
+        (committed,) = find(events.Committed, payer=friends.address(contributor))
+        assert find(events.BondSettled, submission_id=committed.submission_id, returned=True)
+
+
+def loss_of_the_cheat(friends: Friends, client: ChainClient) -> int:
+    """Return what the cheat has lost in all, and check that nobody else was punished."""
+    cheat = friends.address(CHEAT)
+    slashed = client.history.find(events.Slashed)
+    assert {(each.role, each.operator) for each in slashed} == {(Role.TRAINER, cheat)}
+    earned = sum(claim.amount for claim in client.history.find(events.Claimed, account=cheat))
+    return sum(each.amount for each in slashed) - earned
+
+
+def check_balance(client: ChainClient, wallets: Iterable[str]) -> None:
+    """Assert that the events explain what the contracts hold, and that the wallets have all the rest."""
+    explained = Counter[str]()
+    for name, account in accounting.accounts(client.history.all(), str).items():
+        assert account.remaining == 0 or account.contract == accounting.STAKES, name
+        explained[account.contract] += account.remaining + account.burned
+    assert explained == {each.NAME: client.token.balance_of(each.address) for each in (client.escrow, client.stakes)}
+    assert sum(map(client.token.balance_of, wallets)) + explained.total() == SUPPLY
