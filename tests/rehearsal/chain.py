@@ -57,7 +57,8 @@ class PublicChain:
         now = self.rpc.w3.eth.get_block("latest")["timestamp"]
         if self.client is not None:
             if chance.random() < REORG_RATE:
-                self._reorganize(chance.randint(1, 3))
+                with self.endpoint.paused():  # a real node never shows the states in between
+                    self._reorganize(chance.randint(1, 3))
                 now += 1
             self.client.history.refresh()
             idle_ends = [end for end in _idle_until(self.client, now, submissions) if end > now]

@@ -17,7 +17,7 @@ RETAINED_TAGS = ("inputs/", "audit/")  # what a validator has promised to serve 
 
 
 class Footprint(NamedTuple):
-    """`memory` is the bytes of all processes that no file backs, and `disk` the bytes of all files outside retention."""
+    """`memory` is the bytes of all processes that no file backs, and `disk` those of the files outside retention."""
 
     memory: int
     open_files: int

@@ -1,4 +1,4 @@
-"""The friends' computers. Each has its own network namespace and home folder, and only the installation for its role."""
+"""The friends' computers. Each has its own network namespace and home folder, and only its role's installation."""
 
 import asyncio
 import contextlib

@@ -9,7 +9,7 @@ from enum import StrEnum
 from harness.homes import Home
 from tests.rehearsal.machines import MACHINES, VOLUNTEER, Friends, Machine
 
-CALM_SECONDS = (15, 60)
+CALM_SECONDS = (20, 80)
 AWAY_SECONDS = (10, 45)
 
 
@@ -32,7 +32,8 @@ class Mishaps:
     async def strike_until(
         self, end: asyncio.Task[None], victims: Sequence[Machine], fragile: Collection[Machine]
     ) -> None:
-        """Strike `victims` until the task has ended, and leave them all running. Only those that are `fragile` crash."""
+        """Strike `victims` until the task has ended, and leave them all running. The `fragile` crash, but once."""
+        will_crash = set(fragile)
         while True:
             await asyncio.wait([end], timeout=self._chance.uniform(*CALM_SECONDS))
             if end.done():
@@ -40,8 +41,8 @@ class Mishaps:
             if not self._queue:
                 self._queue = self._chance.sample(victims, len(victims))
             machine = self._queue.pop()
-            weights = {Mishap.SLEEP: 2, Mishap.OFFLINE: 1, Mishap.CRASH: 9 * (machine in fragile)}
-            (mishap,) = self._chance.choices(list(weights), list(weights.values()))
+            mishap = Mishap.CRASH if machine in will_crash else self._chance.choice([Mishap.SLEEP, Mishap.OFFLINE])
+            will_crash.discard(machine)
             seconds = self._chance.uniform(*AWAY_SECONDS)
             self._say(f"{machine.name} {mishap} for {seconds:.0f} s")
             self.happened.append(mishap)

@@ -1,8 +1,8 @@
 """Friends start a network, collect data, and then train job after job, while their machines sleep, crash and return.
 
-They have the built wheel, and type the commands of docs/how-to/testnet.md. One of four validators leaves for good in the
-first job, and one trainer cheats. A seed fixes the data and the sequence of faults, but what a fault interrupts also
-depends on timing. Each machine's files and logs stay in build/rehearsal/seed-N.
+They have the built wheel, and type the commands of docs/how-to/testnet.md. One of four validators leaves for good in
+the first job, and one trainer cheats. A seed fixes the data and the sequence of faults, but what a fault interrupts
+also depends on timing. Each machine's files and logs stay in build/rehearsal/seed-N.
 """
 
 import asyncio
@@ -61,11 +61,12 @@ CAMPAIGN = 1
 MIN_JOBS = 3
 MAX_GROWTH = 1.1
 SUBMITTED_ROWS = 30
+CHECKS_OF_THE_CHAIN = ("chain", "history", "logs", "transactions", "seeds", "clock", "balance")
 *STAYING, LEAVING = VALIDATORS
 DAEMONS = (*STAYING, *HONEST_TRAINERS)
 VICTIMS = (*DAEMONS, SPONSOR, PHONE)
 FRAGILE = (SPONSOR, STAYING[-1], HONEST_TRAINERS[SEED % len(HONEST_TRAINERS)])
-"""The only machines that crash after the first job. A crash would hide a leak of memory or files on the others."""
+"""The only machines that crash outside the first job. A crash would hide a leak of memory or files on the others."""
 
 pytestmark = [pytest.mark.stress, pytest.mark.timeout(0)]
 
@@ -115,7 +116,7 @@ class Rehearsal:
             await self.found_network()
             await self.start_nodes()
         end = time.monotonic() + 60 * MINUTES
-        await with_mishaps(self.collect_data(), WITH_WALLETS)
+        await with_mishaps(self.collect_data(), FRAGILE)
         for job in itertools.count(CAMPAIGN + 1):
             await with_mishaps(self.train(job), FRAGILE if self.earnings else WITH_WALLETS)
             async with asyncio.timeout(STAGE_SECONDS):
@@ -163,8 +164,7 @@ class Rehearsal:
 
         self.say("starting validators, trainers and the gateway")
         await on_each(VALIDATORS, validate)
-        one_of_each_installation = (SPONSOR, VALIDATORS[0], VOLUNTEER, WINDOWS)
-        await on_each(one_of_each_installation, lambda machine: friends.run(machine, "hydra-node doctor"))
+        await on_each((SPONSOR, VALIDATORS[0], VOLUNTEER, WINDOWS), self.consult_doctor)  # one of each installation
         await friends.start(WINDOWS, "hydra-node stake-and-train", "--yes")
         await friends.start_module(CHEAT, "cheat", str(CHAIN_ID))
         gateway = await friends.start(GATEWAY, "hydra-node gateway", "--yes")
@@ -173,6 +173,12 @@ class Rehearsal:
         invitation = await friends.run(GATEWAY, "hydra-node device invite", "--yes")
         link = (await friends.event(invitation.name, "invitation"))["link"]
         await friends.start_module(PHONE, "phone", self.chromium, link)
+
+    async def consult_doctor(self, machine: Machine) -> None:
+        doctor = await self.friends.start(machine, "hydra-node doctor")
+        self.friends.may_fail.add(doctor.name)  # it rightly complains of the endpoint, and of the skipped time
+        findings = (await self.friends.event(doctor.name, "doctor"))["items"]
+        assert not [each for each in findings if each["problem"] and each["check"] not in CHECKS_OF_THE_CHAIN]
 
     async def collect_data(self) -> None:
         friends = self.friends

@@ -10,7 +10,7 @@ import random
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, cast
@@ -22,6 +22,7 @@ from tests.support.chain.faults import NETWORK_FAULTS, SEND, SLOW_FAULTS, Exchan
 OUTAGE_SECONDS = 3.0
 _SLOW_WEIGHT = 0.25
 _KEEP_ALIVE_SECONDS = 4.0
+_PARALLEL_REQUESTS = 64
 
 
 @dataclass
@@ -80,6 +81,7 @@ class FaultProxy:
         self._cache: dict[str, Json] = {}
         self._local = threading.local()
         self._lock = threading.Lock()
+        self._slots = threading.Semaphore(_PARALLEL_REQUESTS)
         self._server = _Server((host, 0), _Handler)
         self._server.reply = self._reply
         self._thread = threading.Thread(target=self._server.serve_forever, args=(0.05,), daemon=True)
@@ -97,6 +99,14 @@ class FaultProxy:
         self._server.shutdown()
         self._server.server_close()
         self._thread.join()
+
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Let no request reach the chain within the context."""
+        with contextlib.ExitStack() as slots:
+            for _ in range(_PARALLEL_REQUESTS):
+                slots.enter_context(self._slots)
+            yield
 
     def _reply(self, request: Json) -> Reply:
         plan = self.plan
@@ -123,8 +133,9 @@ class FaultProxy:
         connection = self._local.connection
         if time.monotonic() - getattr(self._local, "used_at", 0) > _KEEP_ALIVE_SECONDS:
             connection.close()  # before the chain does; the next request reopens it
-        connection.request("POST", "/", body.encode(), {"Content-Type": "application/json"})
-        answer: Json = json.load(connection.getresponse())
+        with self._slots:
+            connection.request("POST", "/", body.encode(), {"Content-Type": "application/json"})
+            answer: Json = json.load(connection.getresponse())
         self._local.used_at = time.monotonic()
         del answer["id"]
         return faults.with_l1_gas(method, answer, self.plan.l1_gas)
