@@ -20,6 +20,7 @@ class Topic(StrEnum):
     ACCEPTED = auto()
     ACCUSATION_DELAYED = auto()
     DECLINED = auto()
+    DRAWN = auto()
     INPUT_MISSING = auto()
     MOVE_FAILED = auto()
     RESULT_NOT_KEPT = auto()

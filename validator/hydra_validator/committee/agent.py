@@ -29,6 +29,7 @@ from hydra_node.events import Appealed, Collected, Event, Notice
 from hydra_node.events import Topic as CommonTopic
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
+from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_validator.committee import funds, retention
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, UnsuitableJobError
@@ -78,8 +79,9 @@ class JobAgent:
     async def run(self) -> None:
         """Serve the job until it has ended and its evidence is pruned. Errors are reported and retried."""
         bind_context(job=self._job_id)
+        is_current = not self._has_ended()
         async with in_background(self._retry(self._judge.run)) as (housekeeping,):
-            if not self._has_ended():
+            if is_current:
                 async with in_background(
                     # Follow the work. In a training job, a `CommitteeMember` certifies steps, replays some of them,
                     # and accuses those that are false.
@@ -97,6 +99,8 @@ class JobAgent:
             # Collect the fee. The escrow keeps one balance for all of a validator's jobs.
             await self._retry(self._collect)
             await housekeeping
+        if is_current:
+            release_freed_memory()  # or an idle validator would keep the size of its largest job
 
     async def _follow(self) -> None:
         if self._job.started_at and self._watch.is_member(self._job_id):
@@ -147,6 +151,7 @@ class JobAgent:
         if not tickets or has_answered or self._watch.now >= deadline():
             return
         fee = self._job.validator_fee * tickets // committee.total
+        self._notify_once(Notice("drawn for the committee; fetching and trying the inputs", Topic.DRAWN))
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:

@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, urlsplit
 import msgspec
 import requests
 import urllib3
+from requests.adapters import HTTPAdapter
 from web3 import Web3
 
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError
@@ -25,6 +26,7 @@ from hydra_node.errors import HydraError
 MAX_RESPONSE_BYTES = 64 * 2**20
 MIN_BYTES_PER_SECOND = 20_000
 MAX_RETRY_AFTER = 10
+IDLE_CONNECTIONS = 4
 _READ_BYTES = 2**16
 _LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 
@@ -45,6 +47,8 @@ class HttpEndpoint:
         self._url = url
         self._host = parts.hostname
         self._local = threading.local()
+        # Shared, or each of a daemon's hundreds of threads would keep a connection open.
+        self._connections = HTTPAdapter(pool_maxsize=IDLE_CONNECTIONS)
         self._ids = itertools.count(1)
 
     def attempt(self, method: str, params: Any, timeout: float) -> Any:
@@ -92,6 +96,8 @@ class HttpEndpoint:
     def _post(self, body: str, timeout: float) -> tuple[int, bytes]:
         if not hasattr(self._local, "session"):
             self._local.session = requests.Session()
+            for scheme in ("http://", "https://"):
+                self._local.session.mount(scheme, self._connections)
             self._local.session.trust_env = self._host not in _LOOPBACK  # ignore HTTP_PROXY for a local chain
             self._local.session.headers["Content-Type"] = "application/json"
         deadline = time.monotonic() + timeout

@@ -35,6 +35,7 @@ from hydra_node.ipfs.ipld.unixfs import UnixfsKind, import_tree, walk_tree
 MAX_LISTING_BYTES = 4 * MAX_BLOCK_BYTES  # of the root blocks of a directory's entries, which state their sizes
 DEFAULT_TIMEOUT = 60.0
 DEFAULT_MAX_BYTES = 256 * 1024 * 1024
+_IDLE_CONNECTIONS = 2
 _TIMEOUT_MARGIN = 5.0
 """Seconds added to the socket timeout, so that the daemon can report its own timeout first."""
 _BLOCKS_PER_REQUEST = 16
@@ -108,9 +109,8 @@ class IpfsClient:
         self._given = api
         self._offline = offline
         self.timeout = timeout
-        self._local = threading.local()
-        self._clients: list[Any] = []
-        self._lock = threading.Lock()
+        self._idle: list[Any] = []
+        self._lock = threading.RLock()  # garbage collection can end an abandoned download at any point
 
     @property
     def access(self) -> StoreAccess:
@@ -118,12 +118,10 @@ class IpfsClient:
         return StoreAccess(self._given, self.timeout)
 
     def close(self) -> None:
-        """Close the connections of all threads; the client may be used again."""
+        """Close the connections that no request is using. The client may be used again."""
         with self._lock:
-            for client in self._clients:
-                client.close()
-            self._clients.clear()
-            self._local = threading.local()
+            while self._idle:
+                self._idle.pop().close()
 
     def __enter__(self) -> Self:
         return self
@@ -368,18 +366,26 @@ class IpfsClient:
 
     @contextmanager
     def _connection(self, operation: str) -> Iterator[Any]:
-        """Yield this thread's `ipfshttpclient.Client`, and translate its errors."""
+        """Lend an `ipfshttpclient.Client`, and translate its errors."""
         with _translate_errors(operation, self.api):
-            client = getattr(self._local, "client", None)
-            if client is None:
-                url = urlsplit(self._given)
-                auth = (url.username, url.password) if url.password else None
-                # `ipfshttpclient.connect` would refuse the version of a current Kubo.
-                client = self._local.client = ipfshttpclient.Client(self.api, session=True, auth=auth)
-                client._client._session.trust_env = False  # ignore HTTP_PROXY, for which there is no option
+            with self._lock:
+                client = self._idle.pop() if self._idle else self._new_client()
+            try:
+                yield client
+            finally:
+                # Not kept for this thread: jobs bring threads of their own, so a node would run out of files.
                 with self._lock:
-                    self._clients.append(client)
-            yield client
+                    self._idle.append(client)
+                    if len(self._idle) > _IDLE_CONNECTIONS:
+                        self._idle.pop(0).close()
+
+    def _new_client(self) -> Any:
+        url = urlsplit(self._given)
+        auth = (url.username, url.password) if url.password else None
+        # `ipfshttpclient.connect` would refuse the version of a current Kubo.
+        client = ipfshttpclient.Client(self.api, session=True, auth=auth)
+        client._client._session.trust_env = False  # ignore HTTP_PROXY, for which there is no option
+        return client
 
 
 def check_api_address(api: str) -> str:

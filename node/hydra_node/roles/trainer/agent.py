@@ -218,6 +218,7 @@ class Trainer:
         # Claim. The committee's last round has awarded the job's rate for each sample in a certified step.
         paid = await self._monitor.retry(self._earnings.claim_all)
         await asyncio.to_thread(disk.discard_job, self._host.store, self._options.folder, self._job_id)
+        release_freed_memory()
         self._earnings.raise_if_banned()
         steps = head_of(self._client.history, self._job_id).step
         self._report(Done("", steps=steps, claimed_wei=paid, samples=self._earnings.statement.samples))
