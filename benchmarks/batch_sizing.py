@@ -84,6 +84,7 @@ def run(
         computed = batch.padded(policy.plan(batch, costs.present))
         seconds, seen = cluster.step(computed / batch.inner_steps)
         policy.observe(computed, seen.compute, seen.overhead, seen.send)
+        policy.proven.observe(computed, costs.seconds(computed / batch.inner_steps) - costs.send)
         if step >= size.warmup:
             spent += seconds
             least += costs.best_seconds(cluster.total)

@@ -185,7 +185,10 @@ class Swarm:
         for _ in range(HISTORY_STEPS):
             sizes = self._planner.plan(Batch(self._job.samples * self._members), tuple(devices), telemetry)
             seconds = {name: size * devices[name].per_sample for name, size in sizes.items()}
-            telemetry = {name: Telemetry(sizes[name], seconds[name], waits[name], 0.0, sends[name]) for name in sizes}
+            telemetry = {
+                name: Telemetry(sizes[name], seconds[name], waits[name], 0.0, sends[name], seconds[name])
+                for name in sizes
+            }
             step = max(seconds[name] + sends[name] for name in sizes)
             waits = {name: step - seconds[name] for name in sizes}
 

@@ -105,8 +105,11 @@ def run(schedule: Schedule, policy: str = "rl") -> tuple[IntArray, float]:
         compute = np.where(batch > 0, work / schedule.speeds * schedule.noise[COMPUTE, step] + delays[COMPUTE], 0.0)
         overhead = schedule.overhead * schedule.noise[OVERHEAD, step] + delays[OVERHEAD]
         send = schedule.send + delays[SEND]
+        observed = compute + overhead
         reports = {
-            str(each): Telemetry(int(batch[each]), compute[each], waited[each], overhead[each], sent[each])
+            str(each): Telemetry(
+                int(batch[each]), compute[each], waited[each], overhead[each], sent[each], observed[each]
+            )
             for each in members
         }
         duration = float((compute + overhead + send)[online].max())

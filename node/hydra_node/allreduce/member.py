@@ -149,7 +149,7 @@ class Member:
     def _on_work_done(self, event: Event, now: float) -> None:
         match event:
             case ev.Planned(step, ranges) if self.replica.proposer is not None:
-                self.replica.proposer.planned(step, ranges)
+                self.replica.proposer.planned(step, ranges, now)
             case ev.Contributed():
                 self.replica.on_contributed(event, now)
             case ev.Summed(work, total) if self.slot is not None:

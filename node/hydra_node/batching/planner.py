@@ -19,8 +19,6 @@ from hydra_node.errors import HydraError
 
 
 _UNEXPLAINED = 0.25  # of the step time
-_MIN_CAP = 1.1
-_CAP_GROWTH = 1.05
 
 
 class TelemetryCheck(WorkerIndexed):
@@ -28,27 +26,20 @@ class TelemetryCheck(WorkerIndexed):
 
     Attributes:
         factor: Each worker's inferred over its reported compute time in the previous step.
-        cap: The largest local batch that the reports justify, in equal shares.
-        largest: The largest local batch of the latest plan, in equal shares. The planner sets it.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self.factor: FloatArray = np.ones(shape)
-        self.cap = math.inf
-        self.largest = 1.0
         self._reported = np.full(shape, np.nan)
         self._compute = np.full(shape, np.nan)
-        self._communication = math.inf
-        self._late = False
 
-    def check(self, compute: FloatArray, overhead: FloatArray, wait: FloatArray, send: FloatArray) -> BoolArray:
+    def check(self, compute: FloatArray, overhead: FloatArray, wait: FloatArray) -> BoolArray:
         """Return a mask of the workers newly caught misreporting: compute + overhead + wait must be the step time.
 
-        `wait` and `send` refer to the previous step, and `wait` includes `send`. An idle worker's `compute` is zero.
+        `wait` refers to the previous step, and includes the upload. An idle worker's `compute` is zero.
         """
         reported = self._reported + wait
-        self._update_cap(float(reported[0]), float(np.fmax.reduce(self._reported + np.nan_to_num(send))))
         # Neither a majority that inflates its waits nor a pause of the leader alone may incriminate a worker.
         cycle = np.fmin(reported[0], median(reported))
         missing = cycle - reported
@@ -62,24 +53,6 @@ class TelemetryCheck(WorkerIndexed):
         self._compute = compute
         self._reported = compute + overhead
         return flagged
-
-    def _update_cap(self, cycle: float, slowest: float) -> None:
-        """Lower the cap if two steps in a row took much longer than the slowest report and communication explain.
-
-        A worker that also falsifies its wait cannot be identified, but it gains only by holding a large batch.
-        """
-        if math.isnan(cycle):
-            return
-        self._communication = min(self._communication, max(cycle - slowest, 0.0))
-        explained = slowest + self._communication
-        late = cycle - explained > _UNEXPLAINED * cycle
-        if late and self._late:
-            self.cap = max(_MIN_CAP, self.largest * explained / cycle)
-            # The network may have become slower instead, so measure it again.
-            self._communication = math.inf
-        else:
-            self.cap *= _CAP_GROWTH
-        self._late = late
 
 
 def median(values: FloatArray) -> float:
@@ -139,8 +112,7 @@ class BatchPlanner:
             self._check.reindex(indices)
             self._latest = {member: self._latest[member] for member in members if member in self._latest}
             self._members = members
-        sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool), self._check.cap)
-        self._check.largest = float(sizes.max() / sizes.mean())
+        sizes = self._policy.plan(batch, np.ones(len(members), dtype=bool))
         self._padded_plans.append(dict(zip(members, batch.padded(sizes).tolist(), strict=True)))
         return dict(zip(members, sizes.tolist(), strict=True))
 
@@ -154,6 +126,10 @@ class BatchPlanner:
         if not new:
             return
         self._latest.update(new)
+        planned = np.array([self._padded_plans[-1][member] for member in self._members])
+        observed = np.array([new.get(member, _NO_REPORT).observed_seconds for member in self._members])
+        self._policy.proven.observe(planned, observed)
+
         reported = np.array([_FIELDS(new.get(member, _NO_REPORT)) for member in self._members], dtype=np.float64)
         # An inflated count would pass every check of the times, and make its sender look as much faster.
         assigned = [max(plan.get(member, 0) for plan in self._padded_plans) for member in self._members]
@@ -162,7 +138,7 @@ class BatchPlanner:
         compute, overhead, wait, send = np.where((seconds >= 0) & (seconds <= MAX_SECONDS), seconds, np.nan).T
         usable = (reported[:, 0] > 0) & (reported[:, 0] <= MAX_SAMPLES) & (compute >= _MIN_SECONDS)
         samples = np.where(usable, reported[:, 0], 0.0).astype(np.int64)
-        flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait, send)
+        flagged = self._check.check(np.where(usable, compute, 0.0), overhead, wait)
         self._policy.costs.forget(flagged)  # their estimates rest on false reports
         compute = _clamp_speed(samples, np.minimum(compute * self._check.factor, MAX_SECONDS))
         # Where communication dominates, a false claim of a fast link would take all samples and barely delay the step.

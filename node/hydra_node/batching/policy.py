@@ -18,6 +18,7 @@ from hydra_node.batching.arrays import (
 )
 from hydra_node.batching.estimator import CostEstimator
 from hydra_node.batching.fairness import Turns
+from hydra_node.batching.proven_speed import ProvenSpeed
 from hydra_node.batching.water_filling import Batch, water_fill
 
 PAY_DECAY = 0.99  # per step, of a difference in pay
@@ -47,6 +48,7 @@ class BatchPolicy(WorkerIndexed, ABC):
     def __init__(self, shape: tuple[int, ...]) -> None:
         super().__init__(shape)
         self.costs = CostEstimator(shape)
+        self.proven = ProvenSpeed(shape)
         self.turns = Turns(shape)
         self.surplus = np.zeros(shape)
         self._bounds: Bounds | None = None  # of the latest plan
@@ -66,21 +68,20 @@ class BatchPolicy(WorkerIndexed, ABC):
         overhead = _overhead_of_all_local_steps(batch, samples, compute, overhead)
         self.costs.observe(samples, compute, overhead, send, total=batch.total, workers=workers)
 
-    def plan(self, batch: Batch, present: BoolArray, cap: float = math.inf) -> IntArray:
+    def plan(self, batch: Batch, present: BoolArray) -> IntArray:
         """Choose the local batch sizes of the next step.
 
         Args:
             batch: The samples to divide.
             present: Mask of the available workers. The others return as newcomers.
-            cap: The largest local batch, in equal shares.
 
         Returns:
             Integer sizes that sum to the global batch along the last axis, with zero for absent workers.
         """
         self.forget(~present)
         due = self.turns.due(batch.total, present)
-        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present, cap))
-        sizes = self.choose(self._bounds)
+        self._bounds = Bounds(batch, present, due.astype(np.float64), self._most(batch, present))
+        sizes = self._limit_to_proven(self.choose(self._bounds), self._bounds)
         self.turns.record(sizes, due)
         self.surplus = PAY_DECAY * self.surplus + present * (sizes / swarm_mean(sizes, present) - 1)
         return sizes
@@ -89,11 +90,26 @@ class BatchPolicy(WorkerIndexed, ABC):
     def choose(self, bounds: Bounds) -> IntArray:
         """Return the local batch sizes. `plan` calls it once per step."""
 
-    def _most(self, batch: Batch, present: BoolArray, cap: float) -> FloatArray:
+    def _limit_to_proven(self, sizes: IntArray, bounds: Bounds) -> IntArray:
+        """Move the samples that a worker's proven speed does not justify to the other workers."""
+        batch, costs = bounds.batch, self.costs
+        justified = self.proven.justified(sizes, sizes < bounds.most, impute(costs.sends.robust_mean()))
+        equal_share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
+        # Micro-batches that are partly filled take as long as full ones.
+        one_round = batch.micro_batch * batch.inner_steps
+        limit = np.ceil(np.maximum(justified, equal_share) / one_round) * one_round
+        if (sizes <= limit).all():
+            return sizes
+        # The others may lack the room. That must not lift the limit altogether, since an accomplice could feign it.
+        missing = batch.total - np.minimum(limit, bounds.most).sum(axis=-1, keepdims=True)
+        most = np.minimum(limit + missing.clip(min=0), bounds.most)
+        per_sample = np.exp(impute(costs.forecast))
+        return water_fill(batch, costs.overhead(), per_sample, least=np.minimum(sizes, most), most=most)
+
+    def _most(self, batch: Batch, present: BoolArray) -> FloatArray:
         """Return the largest batch for each worker. The limits are lifted if the global batch does not fit in them."""
         workers = present.sum(axis=-1, keepdims=True)
         share = batch.total / workers
-        limit = np.minimum(self.costs.memory.samples(), np.ceil(cap * share))
         # Everyone would wait for a newcomer that turns out to be slow, so it starts small. But if most workers are
         # new, as when a job begins, they would certainly wait for the few others.
         new = present & np.isnan(self.costs.log_cost)
@@ -101,7 +117,7 @@ class BatchPolicy(WorkerIndexed, ABC):
         first = batch.affordable(np.ceil(_FIRST_SHARE * share))
         if batch.inner_steps > 1:
             first = np.minimum(first, math.floor(_FIRST_SHARE * batch.inner_steps))  # each local step has a fixed cost
-        limit = np.where(starts_small, first, limit)
+        limit = np.where(starts_small, first, self.costs.memory.samples())
         limit = present * limit.clip(1, batch.total)
         fits = limit.sum(axis=-1, keepdims=True) >= batch.total
         return np.where(fits, limit, present * batch.total)

@@ -16,6 +16,8 @@ class Telemetry:
         wait_seconds: Time spent waiting for other workers in the previous step.
         overhead_seconds: Time that does not depend on the batch size.
         send_seconds: Time that the previous contribution took to reach its shard owners, without waiting for others.
+        observed_seconds: Time from the plan to the finished contribution, or zero if unknown. The leader overwrites
+            it with its own measurement, so this field alone can be trusted.
     """
 
     samples: int
@@ -23,3 +25,4 @@ class Telemetry:
     wait_seconds: float = 0.0
     overhead_seconds: float = 0.0
     send_seconds: float = 0.0
+    observed_seconds: float = 0.0

@@ -60,8 +60,8 @@ def check_replaced(sim: Simulator) -> None:
 @pytest.mark.parametrize("bad", BAD_PLANS)
 def test_leader_with_an_invalid_plan_is_replaced(bad: str) -> None:
     class BadPlans(Proposer):
-        def planned(self, step: int, ranges: Plan) -> None:
-            super().planned(step, ranges)
+        def planned(self, step: int, ranges: Plan, now: float) -> None:
+            super().planned(step, ranges, now)
             if self.context.me == LEADER and step >= FIRST and self._planned is not None:
                 self._planned = BAD_PLANS[bad](self._planned)
 

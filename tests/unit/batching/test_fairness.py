@@ -55,7 +55,7 @@ def job(
         ).T
         for index, machine in enumerate(machines):
             report = Telemetry(int(batch[index]), compute[index], waited[index], overhead[index], sent[index])
-            reports[names[index]] = machine.lie(report)
+            reports[names[index]] = replace(machine.lie(report), observed_seconds=compute[index] + overhead[index])
         sizes.append(batch)
         seconds.append((compute + overhead + send).max() + 0.05 + 10 * (machines[0].outlier == ("network", step)))
         waited, sent = seconds[-1] - compute - overhead, send
@@ -176,14 +176,23 @@ def test_false_reports_do_not_starve_honest_machines(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "policy", ["equal", pytest.param("rl", marks=pytest.mark.xfail(strict=True, reason="stated in the threat model"))]
-)
-def test_a_liar_who_excuses_its_delays_does_not_starve_honest_machines(policy: str) -> None:
-    pauses = itertools.cycle([0.0, 1e3])
+@pytest.mark.parametrize("policy", ["waterfill", "rl"])
+@pytest.mark.parametrize("excuse", ["overhead_seconds", "send_seconds", "compute_seconds"])
+@pytest.mark.parametrize("period", [2, 5])
+def test_a_liar_who_excuses_its_delays_does_not_starve_honest_machines(policy: str, excuse: str, period: int) -> None:
+    steps = itertools.count(1)
 
     def lie(report: Telemetry) -> Telemetry:
-        return replace(claims_speed_and_wait(report), overhead_seconds=report.overhead_seconds + next(pauses))
+        fast = claims_link(claims_speed_and_wait(replace(report, overhead_seconds=0.0)))
+        return fast if next(steps) % period else replace(fast, **{excuse: 1000})
 
     sizes, _ = job([Machine()] * 3 + [Machine(lie=lie)], policy=policy, steps=100)
-    assert sizes[:, :3].mean(axis=0).min() >= 0.5 * SHARE
+    assert sizes[:, :3].mean(axis=0).min() >= 0.75 * SHARE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("excuse", ["overhead_seconds", "compute_seconds"])
+def test_an_accomplice_who_excuses_the_delays_gains_the_pair_nothing(excuse: str) -> None:
+    accomplice = Machine(lie=lambda report: replace(report, **{excuse: 1000}))
+    sizes, _ = job([Machine(), Machine(), Machine(lie=claims_speed_and_wait), accomplice], steps=60)
+    assert sizes[:, :2].mean(axis=0).min() >= SHARE

@@ -51,6 +51,7 @@ class Swarm:
                 compute[name] / self.exaggeration.get(name, 1.0),
                 self._waited.get(name, 0.0),
                 cost.overhead,
+                observed_seconds=own[name],
             )
             for name, cost in self.costs.items()
         }
@@ -143,7 +144,7 @@ def test_one_unexplained_step_is_forgiven_despite_a_small_steady_gap() -> None:
     check, compute, none = TelemetryCheck((3,)), np.ones(3), np.zeros(3)
     factors = []
     for gap in (0.2, 0.2, 0.45, 0.2):
-        check.check(compute, none, np.array([0.5, 0.5, 0.5 - gap]), none)
+        check.check(compute, none, np.array([0.5, 0.5, 0.5 - gap]))
         factors.append(check.factor[2])
     assert factors == pytest.approx([1.0, 1.0, 1.45, 1.0])
 

@@ -39,6 +39,7 @@ from hydra_node.allreduce.core.messages import (
     shorten_ids,
 )
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord, count_samples
+from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor import vectors
@@ -250,8 +251,9 @@ class Proposer:
             self._outbid = max(self._outbid, self.proposal.attempt)
             self.proposal = None
 
-    def planned(self, step: int, ranges: Mapping[str, Ranges]) -> None:
+    def planned(self, step: int, ranges: Mapping[str, Ranges], now: float) -> None:
         if step == self.slot.log.step:
+            self.context.stopwatch = Stopwatch(step, now)
             self._planned = {peer: ranges.get(peer, ()) for peer in self.view.members}
 
     def drive(self, now: float) -> None:

@@ -116,6 +116,8 @@ class Slot:
                 self._on_vote(sender, message)
             case msg.Value():
                 self._on_value(message)
+            case msg.Computed() if self.context.stopwatch is not None:
+                self.context.stopwatch.note(sender, message.digest, now)
             case _ if self._is_stale(message.attempt) or sender in self.faulty_proposers:
                 return
             case msg.Plan():
@@ -325,6 +327,7 @@ class Slot:
                 context.actions.append(RequestContribution(plan.step, ranges))
             return
         current.mark_shards_sent()
+        context.send((self.view.leader,), msg.Computed(**self.fence(plan.attempt), digest=signed.commitment.digest))
         for owner in plan.owners:
             shard = current.shard(owner, len(signed.vector))
             self._send_shards(signed, owner, signed.upload.start((owner, self.view.incarnation(owner)), shard, now))

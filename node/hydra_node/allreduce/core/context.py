@@ -11,6 +11,7 @@ from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
 from hydra_node.allreduce.core.record import Commitment, Ranges
+from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
 from hydra_node.allreduce.options import Options
@@ -68,6 +69,7 @@ class Context:
     assignment: tuple[int, Mapping[str, Ranges]] | None = None  # the step and its plan
     requested: tuple[int, Ranges] | None = None  # what the workload was last asked to compute
     contribution: SignedContribution | None = None
+    stopwatch: Stopwatch | None = None  # if this member has planned the step
 
     # the output
     actions: list[Action] = field(default_factory=list)

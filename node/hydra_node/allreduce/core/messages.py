@@ -202,6 +202,12 @@ class Shard(_Message, frozen=True, kw_only=True, omit_defaults=True):
         return self.commitment.size
 
 
+class Computed(_Fenced, frozen=True, kw_only=True):
+    """Tells the leader, which times the members, that the sender has finished the contribution with this `digest`."""
+
+    digest: ShortBytes
+
+
 class ContributionRequest(_Fenced, frozen=True, kw_only=True):
     """The leader asks for a whole contribution, because an owner has omitted or rejected it."""
 
@@ -308,7 +314,7 @@ class LongBody(_Message, frozen=True, kw_only=True):
 
 FormationMessage = Hello | Genesis | GenesisVote | Welcome
 CatchUpMessage = Committed | Behind | StateRequest | StateOffer | ChunkRequest | Chunk | StateRelease
-Fenced = Plan | Resend | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
+Fenced = Plan | Resend | Computed | ContributionRequest | Report | Accept | Part | Vote | Prepare | Promise | Value
 Message = FormationMessage | CatchUpMessage | Fenced | Status | Leave | Shard | ShardAck
 BytesMessage = Committed | StateOffer | Chunk
 VectorMessage = Shard | Part | Value

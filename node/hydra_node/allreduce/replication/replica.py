@@ -2,6 +2,7 @@
 
 import logging
 from collections.abc import Callable
+from dataclasses import replace
 
 import msgspec
 
@@ -145,7 +146,8 @@ class Replica:
         if sender not in local_log.view.members:
             return
         if isinstance(message, msg.Report) and message.telemetry is not None:
-            self.context.telemetry[sender] = message.telemetry  # even from a late report
+            # Even a late report counts. But what this member has observed is not for the sender to say.
+            self.context.telemetry[sender] = replace(message.telemetry, observed_seconds=0.0)
         if self.proposer is None or (message.height, message.view) != (local_log.height, local_log.view.number):
             return
         if isinstance(message, msg.Promise | msg.Report):
@@ -200,6 +202,7 @@ class Replica:
         context = self.context
         slot = self.slot
         self.measure_upload(now)
+        self._read_stopwatch(record)
         context.speeds.on_step(set(record.members))
         if slot is not None and slot.reduction is not None:
             slot.reduction.observe_owners(now)
@@ -218,6 +221,16 @@ class Replica:
         self.transfer.check(record.step, self.peers, now)
         self.transfer.begin_update()
         context.actions.append(ev.Apply(CommittedStep(record, entry.commit_proof, entry.result)))
+
+    def _read_stopwatch(self, record: StepRecord) -> None:
+        """Add the times that this member has observed as the leader to the members' own reports."""
+        context = self.context
+        if context.stopwatch is None:
+            return
+        for peer, seconds in context.stopwatch.seconds(record).items():
+            if peer in context.telemetry:
+                context.telemetry[peer] = replace(context.telemetry[peer], observed_seconds=seconds)
+        context.stopwatch = None
 
     def _open_slot(self, local_log: Log, now: float) -> None:
         """Open the slot at the log's height if this peer is a voter."""
