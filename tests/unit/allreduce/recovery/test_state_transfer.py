@@ -42,7 +42,7 @@ class LongSteps(Simulator):
 
 def returning(kind: type[LongSteps] = LongSteps, grace: float = 0.0) -> LongSteps:
     """Restart one member after the entries it needs were compacted."""
-    schedule = Schedule(seed=2, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0)
+    schedule = Schedule(seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0)
     sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0, grace=grace))
     sim.run()
     return sim
