@@ -25,5 +25,5 @@ def test_the_network_shortens_disturbed_steps_and_slows_no_scenario() -> None:
     assert learned["static"].mean() <= 1.13
     slower = [name for name in SCENARIOS if (learned[name] / plain[name]).mean() > 1.02]
     if slower == ["memory_cliff"]:
-        pytest.xfail("on these seeds, memory_cliff is 3.6 % slower than with water-filling")
+        pytest.xfail("on these seeds, memory_cliff is 2.8 % slower than with water-filling")
     assert slower == []
