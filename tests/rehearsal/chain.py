@@ -54,7 +54,7 @@ class PublicChain:
 
     def _mine_block(self, chance: random.Random, submissions: int) -> None:
         idle_ends: list[int] = []
-        now = self.rpc.w3.eth.get_block("latest")["timestamp"]
+        now: int = self.rpc.w3.eth.get_block("latest")["timestamp"]
         if self.client is not None:
             if chance.random() < REORG_RATE:
                 with self.endpoint.paused():  # a real node never shows the states in between

@@ -42,7 +42,7 @@ COMMANDS = sorted({shlex.join(words) for page in PAGES for words in commands_in(
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_documented_command_parses(command: str) -> None:
-    words = shlex.split(command)
+    words = shlex.split(command.replace("$JOB", "2"))
     parse(PROGRAMS[words[0]], words)
 
 

@@ -11,7 +11,7 @@ from tests.support.ipfs.server import serving
 
 
 def test_threads_that_have_ended_leave_no_connections(tmp_path: Path) -> None:
-    with serving(BlockStore(tmp_path)) as server, IpfsClient(server.url) as ipfs:
+    with serving(BlockStore(tmp_path)) as server, IpfsClient(server.api) as ipfs:
         for _ in range(10):
             with ThreadPoolExecutor(1) as thread:
                 thread.submit(ipfs.version).result()
