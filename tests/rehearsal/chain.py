@@ -14,11 +14,13 @@ from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet.chains import ChainSpec, launch
+from hydra_validator.committee.votes import schedule
 from tests.support.chain.drand import drand_relay
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.chain.faults import HOSTED_FAULTS
@@ -34,13 +36,17 @@ REVIEW_SECONDS = 20  # of an appeal period, which pass before the rest is skippe
 
 @dataclass
 class PublicChain:
-    """A running chain. `rpc` and `client` bypass the faults, and the latter is set once Hydra is deployed."""
+    """A running chain. `rpc` and `client` bypass the faults, and the latter is set once Hydra is deployed.
+
+    `departed` is the address of a validator that will never vote again.
+    """
 
     rpc: Rpc
     endpoint: FaultProxy
     drand: str
     token: HydraToken
     client: ChainClient | None = None
+    departed: str = ""
 
     def give_ether(self, address: str) -> None:
         self.rpc.request("anvil_setBalance", address, hex(10**18))
@@ -61,7 +67,7 @@ class PublicChain:
                     self._reorganize(chance.randint(1, 3))
                 now += 1
             self.client.history.refresh()
-            idle_ends = [end for end in _idle_until(self.client, now, submissions) if end > now]
+            idle_ends = [end for end in _idle_until(self.client, now, submissions, self.departed) if end > now]
         self.rpc.request("evm_mine", min(idle_ends, default=now + 1))
 
     def _reorganize(self, depth: int) -> None:
@@ -94,13 +100,25 @@ def public_chain(folder: Path, host: str, seed: int) -> Iterator[PublicChain]:
         yield PublicChain(rpc, endpoint, drand, HydraToken(rpc, deploy_stablecoin(faucet), faucet))
 
 
-def _idle_until(client: ChainClient, now: int, submissions: int) -> Iterator[int]:
+def _idle_until(client: ChainClient, now: int, submissions: int, departed: str) -> Iterator[int]:
     """Yield the ends of the periods in which honest participants have nothing left to do."""
     assert client.deployment.origin is not None
     maturity = int(client.deployment.origin.parameters["maturity_seconds"])
     if not client.history.find(events.JobOpened):
         yield from (staked.timestamp + maturity for staked in client.history.find(events.Staked))
     yield from TimeWarp(client, submissions).skippable_deadlines()
+    for opened in client.history.find(events.VoteOpened):
+        if not opened.vote.snapshot:  # a jury has other voters too
+            yield from _phases_of_only_the_departed(client.history, opened, departed)
     for proposed in client.history.find(events.ResultProposed):
         if now >= proposed.timestamp + REVIEW_SECONDS:
             yield proposed.appeal_end
+
+
+def _phases_of_only_the_departed(history: EventStore, opened: events.VoteOpened, departed: str) -> Iterator[int]:
+    """Yield the ends of a vote's phases in which all other members have acted."""
+    members = {each.validator for each in history.find(events.Accepted, job_id=opened.job_id)} - {departed}
+    if members <= {each.validator for each in history.find(events.Reported, vote_id=opened.vote_id)}:
+        yield schedule(history, opened).report_end
+    if members <= {each.validator for each in history.find(events.BallotCommitted, vote_id=opened.vote_id)}:
+        yield schedule(history, opened).commit_end

@@ -115,8 +115,8 @@ class Rehearsal:
         async with asyncio.timeout(STAGE_SECONDS):
             await self.found_network()
             await self.start_nodes()
-        end = time.monotonic() + 60 * MINUTES
         await with_mishaps(self.collect_data(), FRAGILE)
+        end = time.monotonic() + 60 * MINUTES
         for job in itertools.count(CAMPAIGN + 1):
             await with_mishaps(self.train(job), FRAGILE if self.earnings else WITH_WALLETS)
             async with asyncio.timeout(STAGE_SECONDS):
@@ -207,6 +207,7 @@ class Rehearsal:
         if not self.earnings:
             self.say(f"{LEAVING.name} leaves for good")
             self.friends.power_off(LEAVING)
+            self.chain.departed = self.friends.address(LEAVING)
         await self.on_chain(events.RoundOpened, job)
         self.say(f"job {job} is trained")
         await self.friends.succeeds(sponsor)
@@ -276,7 +277,7 @@ class Rehearsal:
         growth = {
             f"{machine.name}'s {name}": getattr(last[machine], name) / getattr(second[machine], name)
             for machine in DAEMONS
-            for name in (["disk"] if machine in FRAGILE else Footprint._fields)
+            for name in (["disk"] if machine in FRAGILE else ["disk", "memory", "open_files"])
         }
         self.say("since the second job: " + ", ".join(f"{name} {ratio - 1:+.0%}" for name, ratio in growth.items()))
         assert max(growth.values()) <= MAX_GROWTH

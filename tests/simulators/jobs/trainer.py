@@ -12,6 +12,7 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.messages import Computed
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, count_samples
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
@@ -179,7 +180,7 @@ class Trainer(Node):
             return
         for action in member.handle(event, world.now):
             # Plans here ignore timings, and each further message changes the schedules that tests name by seed.
-            if isinstance(action, ev.Send) and isinstance(action.message, msg.Computed):
+            if isinstance(action, ev.Send) and isinstance(action.message, Computed):
                 continue
             if isinstance(action, ev.Send):
                 self._send(session.attempt, action.to, action.message)

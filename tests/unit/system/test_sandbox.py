@@ -27,7 +27,7 @@ AMPLE = CallLimits(300, 2**31)
 
 @pytest.fixture(autouse=True)
 def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(process, "_idle", [])
+    monkeypatch.setattr(process, "_idle", {})
 
 
 @pytest.mark.parametrize(
@@ -47,6 +47,13 @@ async def test_a_failure_ends_the_child(function: Callable[[], object], limits: 
         with pytest.raises(CouldNotCheckError, match=reason):
             await sandbox.call(partial(function), limits)
         assert not psutil.pid_exists(child)
+
+
+async def test_an_idle_child_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process, "MAX_IDLE_SECONDS", 0)
+    with Sandbox() as sandbox:
+        child = await sandbox.call(partial(hostile.process_id), AMPLE)
+    await eventually(lambda: not psutil.pid_exists(child), "the child's end")
 
 
 async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ STUCK_SECONDS = 1800.0  # without any use of the CPU
 MAX_REPLY_BYTES = 256 << 20  # apart from arrays, which are bounded by the limit on memory
 MAX_IDLE_CHILDREN = 2
 MAX_IDLE_BYTES = 1 << 30
+MAX_IDLE_SECONDS = 60.0
 
 # An allowlist, because passwords and API keys can be in any other variable.
 _INHERITED = re.compile(
@@ -196,7 +197,7 @@ class Child:
         return outcome
 
 
-_idle: list[Child] = []
+_idle: dict[Child, threading.Timer] = {}
 """Children that have never failed. They are used again, because importing the libraries takes seconds."""
 
 
@@ -242,7 +243,7 @@ class Sandbox:
         if child is None:
             return
         if reuse and len(_idle) < MAX_IDLE_CHILDREN and child.memory() <= MAX_IDLE_BYTES:
-            _idle.append(child)
+            _keep_idle(child)
         else:
             child.kill()
 
@@ -256,7 +257,7 @@ class Sandbox:
 def start_in_advance(*modules: str) -> None:
     """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
     if not _idle:
-        _idle.append(Child.start(*modules))
+        _keep_idle(Child.start(*modules))
 
 
 def call_once(call: partial[T], limits: CallLimits) -> T:
@@ -281,9 +282,30 @@ def _environment() -> dict[str, str]:
     return environment
 
 
+def _keep_idle(child: Child) -> None:
+    """Keep a child for the next caller, but not for long: it may still hold the model of a job that has ended."""
+
+    def expire() -> None:
+        if _take_idle(child):
+            child.kill()
+
+    timer = _idle[child] = threading.Timer(MAX_IDLE_SECONDS, expire)
+    timer.daemon = True
+    timer.start()
+
+
+def _take_idle(child: Child) -> bool:
+    """Return whether the caller now owns a child. Of a timer and a caller that race for it, only one does."""
+    timer = _idle.pop(child, None)
+    if timer is not None:
+        timer.cancel()
+    return timer is not None
+
+
 def _obtain_child() -> Child:
-    while _idle:
-        child = _idle.pop()
+    for child in reversed(list(_idle)):
+        if not _take_idle(child):
+            continue
         if child.process.poll() is None and child.environment == _environment():
             return child
         child.kill()
