@@ -15,12 +15,13 @@ from transformers.models.auto import modeling_auto
 from examples.demo.cluster import SPONSOR, Cluster, Outcome, with_defaults
 from examples.demo.facts import MissingDataError
 from hydra_node.compute.data.samples import Samples, SampleSource
-from hydra_node.compute.spec import TrainingSpec, parse
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
+from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, InvalidRequestError, Note
 from hydra_node.system.supervisor import Event
@@ -128,9 +129,9 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
 
 async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:
     """Export the job into the cluster's folder `model`, and then call `read` on the sponsor's store and the spec."""
-    spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
     await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
     async with Host.start(cluster.folder / SPONSOR, ipfs_api="") as host:
+        spec, _ = await asyncio.to_thread(load_spec, cluster.client, host.ipfs, outcome.job)
         return await asyncio.to_thread(read, host.ipfs, spec)
 
 
