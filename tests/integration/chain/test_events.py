@@ -16,6 +16,7 @@ from hydra_node.chain.bindings.events import (
 )
 from hydra_node.chain.contracts.actions import commit_submission, open_job, stake
 from hydra_node.chain.enums import Role
+from hydra_node.chain.events import logs
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.wallet.keystore import Wallet
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, stranger_lot
@@ -70,6 +71,18 @@ def test_pagination_has_no_gaps_or_duplicates(network: Network) -> None:
     assert read_events(EventLog(network.rpc, network.deployment, with_transfers=True, chunk=2), start) == whole
     assert read_events(EventLog(network.rpc, network.deployment, with_transfers=True), start, start + 2) == whole[:3]
     assert read_events(client.events, client.rpc.w3.eth.block_number + 5) == []
+
+
+def test_only_a_long_catch_up_shows_its_progress(network: Network, monkeypatch: pytest.MonkeyPatch) -> None:
+    reports: list[str] = []
+    monkeypatch.setattr(network.rpc.outages, "report", reports.append)
+    log = EventLog(network.rpc, network.deployment, chunk=1)
+    read_events(log, log.first, log.first + 1)
+    assert not reports
+
+    monkeypatch.setattr(logs, "SILENT_SECONDS", 0)
+    read_events(log, log.first, log.first + 1)
+    assert f"at block {log.first:,} of {log.first + 1:,}" in reports[0]
 
 
 def test_invalid_utf8_does_not_break_log_reading(network: Network) -> None:

@@ -12,6 +12,7 @@ its witness, the block is read from its receipts.
 """
 
 import contextlib
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
@@ -150,6 +151,7 @@ def _identity(log: Log) -> tuple[int, int, str]:
 
 
 CHUNK_BLOCKS = 2_000
+SILENT_SECONDS = 10.0  # after which a catch-up shows its progress
 _TIMESTAMP_CACHE_SIZE = 4_096
 _ERC20 = "HydraToken"
 
@@ -265,7 +267,10 @@ class EventLog:
     def batches(self, from_block: int, head: int) -> Iterator[LogRange]:
         """Yield all logs from a block up to and including `head`, in batches. Raises `RpcUnavailableError`."""
         start = max(from_block, self.first)
+        began = time.monotonic()
         while start <= head:
+            if time.monotonic() - began >= SILENT_SECONDS:  # some endpoints serve only ten blocks at a time
+                self._rpc.outages.report(f"catching up with the chain: at block {start:,} of {head:,}")
             batch = self._rpc.outages.retry(partial(self._longest_batch, start, head))
             yield batch
             start = batch.last + 1
