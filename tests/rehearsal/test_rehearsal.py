@@ -121,12 +121,12 @@ class Rehearsal:
             await with_mishaps(self.train(job), FRAGILE if self.earnings else WITH_WALLETS)
             async with asyncio.timeout(STAGE_SECONDS):
                 await self.check_pay(job)
-                await asyncio.gather(self.verify(job), self.measure(job))
+                await asyncio.gather(self.verify(job), self.measure(job), self.settle(job))
+                await self.check_books(job)
             if time.monotonic() > end and len(self.earnings) >= MIN_JOBS:
                 break
 
-        async with asyncio.timeout(STAGE_SECONDS):
-            await self.check_books()
+        self.check_outcome()
         self.check_health()
         assert {Mishap.SLEEP, Mishap.CRASH} <= set(mishaps.happened)
 
@@ -246,23 +246,37 @@ class Rehearsal:
         for machine, footprint in self.footprints[-1].items():
             self.say(f"{machine.name} idles with {footprint}")
 
-    async def check_books(self) -> None:
-        friends, client = self.friends, self.client
-        show = client.currency.format
-        await friends.run(LEAVING, "hydra-node claim")  # it may have left before it collected a fee
-        await friends.until(lambda: not books.uncollected(client), "the collection of fees and refunds")
-        books.check_nothing_was_paid_twice(friends, client, CAMPAIGN + len(self.earnings))
-        loss = books.loss_of_the_cheat(friends, client)
-        assert loss > 0
+    async def settle(self, job: int) -> None:
+        if job == CAMPAIGN + 1:
+            await self.friends.run(LEAVING, "hydra-node claim")  # it may have left before it collected a fee
+        await self.friends.until(lambda: not books.uncollected(self.client), "the collection of fees and refunds")
 
-        (phone,) = friends.commands[PHONE]
-        payout = (await friends.event(phone.name, "computing"))["payout"]
-        reports = (event for command in friends.commands[GATEWAY] for event in command.events)
-        wages = {event["job"]: event["browsers_wei"] for event in reports if event["event"] == "gateway_result"}
-        await friends.until(lambda: client.token.balance_of(payout) >= sum(wages.values()), "the phone's pay")
-        assert client.token.balance_of(payout) > 0
+    async def check_books(self, job: int) -> None:
+        friends, client = self.friends, self.client
+        books.check_nothing_was_paid_twice(friends, client, job)
+
+        payout = self.wallet_of_the_phone()
+        await friends.until(lambda: client.token.balance_of(payout) >= self.wages_of_the_phone(), "the phone's pay")
         await asyncio.to_thread(books.check_balance, client, [*map(friends.address, WITH_WALLETS), payout])
-        self.say(f"the books balance: the cheat lost {show(loss)}, and the phone earned {show(sum(wages.values()))}")
+        self.say(f"the books balance after job {job}")
+
+    def wallet_of_the_phone(self) -> str:
+        started = self.friends.commands[PHONE][0].last("computing")
+        assert started
+        return str(started["payout"])
+
+    def wages_of_the_phone(self) -> int:
+        reports = (event for command in self.friends.commands[GATEWAY] for event in command.events)
+        by_job = {event["job"]: int(event["browsers_wei"]) for event in reports if event["event"] == "gateway_result"}
+        return sum(by_job.values())
+
+    def check_outcome(self) -> None:
+        show = self.client.currency.format
+        loss = books.loss_of_the_cheat(self.friends, self.client)
+        received = self.client.token.balance_of(self.wallet_of_the_phone())
+        assert loss > 0
+        assert received >= self.wages_of_the_phone() > 0
+        self.say(f"the cheat lost {show(loss)}, and the phone earned {show(received)}")
 
     def check_health(self) -> None:
         friends, endpoint = self.friends, self.chain.endpoint

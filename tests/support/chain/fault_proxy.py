@@ -151,7 +151,7 @@ class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def handle(self) -> None:
-        with contextlib.suppress(OSError):  # clients give up, and tests kill or disconnect them
+        with contextlib.suppress(OSError, json.JSONDecodeError):  # clients give up, and tests kill or disconnect them
             if cast(io.BufferedReader, self.rfile).peek(1).startswith(b"P"):  # not a TLS handshake
                 super().handle()
 
