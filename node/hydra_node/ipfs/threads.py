@@ -11,7 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import ParamSpec, TypeVar
 
-MAX_THREADS = 64
+MAX_THREADS = 16
+"""Few, because writers take turns at the store's lock anyway, and a thread keeps its stack until the process ends."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
