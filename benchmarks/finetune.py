@@ -15,7 +15,8 @@ the price of the samples in certified steps; for `hydra`, it and `slashed` cover
 is the L2 distance between the weights of `hydra` and `plain`, relative to how far `plain` moved.
 
 With `--speed` there are no faults: two one-core trainers and a validator run a job that takes one core ten minutes.
-`seconds` and `cpu_seconds` of `hydra` run from `job create` to the export, and cover every process, the chain included.
+`seconds` and `cpu_seconds` of `hydra` run from `job create --out` until the model is exported and the trainers are
+paid, and cover every process, the chain included.
 Those of `plain` cover loading and training the model on one core, but not the imports. Neither includes an evaluation.
 `benchmarks.support.uneven_texts` makes data whose lengths vary widely.
 
@@ -126,7 +127,7 @@ async def run_without_faults(folder: Path, options: Sequence[str], minutes: floa
             plan = await cluster.event(SPONSOR, "plan")
             epochs = 60 * minutes * plan["samples_per_s"] / plan["train_samples"]
             options = [*options, f"--epochs={epochs}"]
-        await cluster.open_job(*options)
+        await cluster.open_job(*options, f"--out={folder / 'model'}")
         outcome = await cluster.finish()
         accounts = [outcome.accounts[node.name] for node in trainers]
         report.checks["honest work is paid in full"] = all(each.paid == each.owed > 0 for each in accounts)

@@ -10,11 +10,11 @@ from hydra_node.system.supervisor import Event
 
 
 class Stopwatch:
-    """Times one job from `job create` to its export. Pass it every event of the cluster."""
+    """Times one job from `job create` to the later of its pay and its export. Pass it every event of the cluster."""
 
     def __init__(self) -> None:
-        self._created_at = self._exported_at = 0.0
-        self._cpu_at_creation = self._cpu_at_export = 0.0
+        self._created_at = self._ended_at = 0.0
+        self._cpu_at_creation = self._cpu_at_end = 0.0
         self._steps_at: list[float] = []
 
     def observe(self, name: str, event: Event) -> None:
@@ -24,16 +24,16 @@ class Stopwatch:
             self._created_at, self._cpu_at_creation = now, cpu_seconds()
         elif kind == "step":
             self._steps_at.append(now)
-        elif kind == "model" and name == SPONSOR:  # the export starts once the trainers are paid
-            self._exported_at, self._cpu_at_export = now, cpu_seconds()
+        elif kind == "claimed" or (kind == "model" and name == SPONSOR):
+            self._ended_at, self._cpu_at_end = now, cpu_seconds()
 
     def figures(self) -> dict[str, float]:
         """Return the durations in seconds, once the model has been exported."""
         return {
-            "seconds": self._exported_at - self._created_at,
-            "cpu_seconds": self._cpu_at_export - self._cpu_at_creation,
+            "seconds": self._ended_at - self._created_at,
+            "cpu_seconds": self._cpu_at_end - self._cpu_at_creation,
             "seconds_to_first_step": self._steps_at[0] - self._created_at,
-            "seconds_after_last_step": self._exported_at - self._steps_at[-1],
+            "seconds_after_last_step": self._ended_at - self._steps_at[-1],
         }
 
 

@@ -129,7 +129,8 @@ def _schedule(cluster: Cluster, plan: Event, given: argparse.Namespace, seconds:
 
 async def export_and_read(cluster: Cluster, outcome: Outcome, read: Callable[[IpfsClient, TrainingSpec], T]) -> T:
     """Export the job into the cluster's folder `model`, and then call `read` on the sponsor's store and the spec."""
-    await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
+    if not cluster[SPONSOR].last("model"):  # which `job create --out` reports
+        await cluster.command("job", "export", str(outcome.job), "--out", str(cluster.folder / "model"))
     async with Host.start(cluster.folder / SPONSOR, ipfs_api="") as host:
         spec, _ = await asyncio.to_thread(load_spec, cluster.client, host.ipfs, outcome.job)
         return await asyncio.to_thread(read, host.ipfs, spec)

@@ -226,7 +226,7 @@ class Client:
 
         return JobCreation(self.session, request).dry_run()
 
-    def create_job(self, request: JobRequest, *, wait: bool = False) -> Job:
+    def create_job(self, request: JobRequest, *, wait: bool = False, out: str | Path | None = None) -> Job:
         """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
 
         This returns once validators hold the inputs, so that you may go offline. A background node then fetches the
@@ -236,11 +236,14 @@ class Client:
         Args:
             request: What to train.
             wait: Whether to follow the job to its end in this process instead.
+            out: Where to save the model, as `Job.export` does, as soon as the job has ended. It implies `wait`.
         """
         from hydra_node.client.job_creation import JobCreation
         from hydra_node.client.jobs import Job
 
-        return Job(self.session, JobCreation(self.session, request).open(wait=wait))
+        path = None if out is None else Path(out)
+        number = JobCreation(self.session, request).open(wait=wait or path is not None, out=path)
+        return Job(self.session, number)
 
     def job(self, number: int) -> Job:
         """Return anybody's training job. Raises NoSuchJobError."""

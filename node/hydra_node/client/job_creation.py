@@ -21,6 +21,7 @@ from hydra_node.client.account import require_tokens
 from hydra_node.client.arguments import require_type
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
 from hydra_node.client.inputs import evaluation, names, training_data
+from hydra_node.client.jobs import check_destination, export_model
 from hydra_node.client.listing import title_file
 from hydra_node.client.node import Node
 from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
@@ -82,12 +83,14 @@ class JobCreation:
         with self._discarding_unused():
             return self._make_plan()[0]
 
-    def open(self, *, wait: bool) -> int:
-        """Open the job unless an equal request has, `follow` it, and return its number.
+    def open(self, *, wait: bool, out: Path | None = None) -> int:
+        """Open the job unless an equal request has, `follow` it, export its model to any `out`, and return its number.
 
         Nothing is spent or published before the sponsor has confirmed.
         """
         self._check_request()
+        if out:
+            check_destination(out)
         session = self.session
         currency = session.signer.currency
         # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
@@ -107,12 +110,16 @@ class JobCreation:
                     self._require_funds()
                     self._confirm(price)
                 self.provisional.clear()
+        planned = None
         if number is None:
+            planned = price.spec.digest()
             number = session.run(partial(self._escrow, price, key, wait))
         else:
             if self._holdout:
                 evaluation.remember(session, number, self._holdout)
             session.run(partial(resume, session, number=number, wait=wait))
+        if out:
+            export_model(session, number, out, planned)
         if wait and self._holdout:
             session.run(partial(evaluation.evaluate_as_requested, session, number))
         return number

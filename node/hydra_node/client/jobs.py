@@ -16,10 +16,11 @@ from hydra_node.client.escrow import FETCH_TIMEOUT, Escrowed, EscrowStatus, fetc
 from hydra_node.client.inputs import evaluation
 from hydra_node.client.listing import require_job
 from hydra_node.client.node import Node
+from hydra_node.client.session import Session
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, ModelExported, ModelMeasured, Notice, Topic
-from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.disk import atomic_create, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import registration
@@ -111,49 +112,7 @@ class Job(Escrowed["Job"]):
         Raises:
             NoModelError: The job has no audited model, or none yet.
         """
-        from hydra_node.roles.sponsor.export import (
-            describe_stages,
-            find_model,
-            start_rebuilder,
-            write_file,
-            write_folder,
-        )
-
-        path, number = Path(out), self.number
-        if not path.absolute().parent.is_dir():
-            raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
-        client = self._session.reader
-        require_job(client, number, Kind.TRAINING)
-        home = self._session.config.home
-        has_card = path.suffix != ".safetensors"
-
-        async def download(report: Listener) -> ModelExported:
-            report(Busy("waiting for the model's download"))
-            with atomic_create(path) as temporary:
-                async with Node(self._session).guest(client) as host:
-                    trained = await find_model(client, host.ipfs, number)
-                    start_rebuilder(trained.spec)
-                    outcome = records.load_outcome(home, str(trained.checkpoint))
-                    metrics = evaluations.load(home, str(trained.checkpoint))
-                    what = f"job {number}'s dataset, whose license the card states,"
-                    with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
-                        if has_card:
-                            results = wording.for_card(outcome)
-                            await asyncio.to_thread(write_folder, host.ipfs, trained, temporary, results, metrics)
-                        else:
-                            await asyncio.to_thread(write_file, host.ipfs, trained, temporary)
-            lines = [f"{path}: the model of job {number}, {trained.checkpoint}", *describe_stages(metrics)]
-            if outcome:
-                lines.append(wording.headline(outcome))
-            elif has_card and records.load_holdout(home, trained.spec.digest()):
-                lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
-            elif trained.spec.validation_split and not metrics:
-                lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
-            exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(path), metrics, job=number)
-            report(exported)
-            return exported
-
-        return self._session.run(download)
+        return export_model(self._session, self.number, Path(out))
 
     def measure(self) -> evaluations.Metrics:
         """Run the model on the job's validation split, on this machine. The dashboard and later cards show the result.
@@ -269,3 +228,51 @@ def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]
     except HydraError as error:
         return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
     return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
+
+
+def check_destination(path: Path) -> None:
+    """Raise a HydraError unless a model can be exported to `path`."""
+    if not path.absolute().parent.is_dir():
+        raise InvalidOptionError(f"directory {path.parent} does not exist", remedy="create it, or choose another")
+    require_absent(path)
+
+
+def export_model(session: Session, number: int, path: Path, planned: bytes | None = None) -> ModelExported:
+    """Implement `Job.export`. A job needs no sandbox if this process has `planned` a spec with the same digest."""
+    from hydra_node.roles.sponsor import export
+
+    check_destination(path)
+    client = session.reader
+    require_job(client, number, Kind.TRAINING)
+    home = session.config.home
+    has_card = path.suffix != ".safetensors"
+
+    async def download(report: Listener) -> ModelExported:
+        report(Busy("waiting for the model's download"))
+        with atomic_create(path) as temporary:
+            async with Node(session).guest(client) as host:
+                trained = await export.find_model(client, host.ipfs, number)
+                trained = trained._replace(is_own=trained.spec.digest() == planned)
+                if not trained.is_own:
+                    export.start_rebuilder(trained.spec)
+                outcome = records.load_outcome(home, str(trained.checkpoint))
+                metrics = evaluations.load(home, str(trained.checkpoint))
+                what = f"job {number}'s dataset, whose license the card states,"
+                with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
+                    if has_card:
+                        results = wording.for_card(outcome)
+                        await asyncio.to_thread(export.write_folder, host.ipfs, trained, temporary, results, metrics)
+                    else:
+                        await asyncio.to_thread(export.write_file, host.ipfs, trained, temporary)
+        lines = [f"{path}: the model of job {number}, {trained.checkpoint}", *export.describe_stages(metrics)]
+        if outcome:
+            lines.append(wording.headline(outcome))
+        elif has_card and records.load_holdout(home, trained.spec.digest()):
+            lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
+        elif trained.spec.validation_split and not metrics:
+            lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
+        exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(path), metrics, job=number)
+        report(exported)
+        return exported
+
+    return session.run(download)

@@ -37,12 +37,12 @@ def atomic_create(path: Path) -> Iterator[Path]:
 
     Raises StorageError if `path` exists on entry or on exit.
     """
-    _require_absent(path)
+    require_absent(path)
     path.parent.stat()  # fail early if the parent directory is missing
     temporary = _temporary_path(path)
     try:
         yield temporary
-        _require_absent(path)
+        require_absent(path)
         move(temporary, path)
     finally:
         filesystem.discard(temporary)
@@ -53,6 +53,7 @@ def _temporary_path(path: Path) -> Path:
     return path.with_name(f".{path.name[:40]}.{secrets.token_hex(4)}")
 
 
-def _require_absent(path: Path) -> None:
+def require_absent(path: Path) -> None:
+    """Raise StorageError if anything, even a broken link, is at `path`."""
     if os.path.lexists(path):
         raise StorageError(f"{path} exists", remedy="choose another path")

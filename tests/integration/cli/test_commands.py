@@ -143,6 +143,13 @@ def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balan
     assert balances() == before
 
 
+def test_a_model_that_could_not_be_saved_is_refused_before_its_job_is_planned(hydra: Command, tmp_path: Path) -> None:
+    create = ("job", "create", "--model", "mlp", "--data", "never-read.csv", "--yes", "--out")
+    assert_error(hydra(*create, str(tmp_path)), "exists")
+    assert_error(hydra(*create, str(tmp_path / "none" / "model")), "directory", "does not exist")
+    assert_error(hydra(*create, str(tmp_path / "model"), "--no-wait"), "--out cannot be used with --no-wait")
+
+
 def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
     assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
     assert_error(hydra("job", "show", "99"), "99", "job list")

@@ -62,8 +62,11 @@ async def test_a_paid_job_matches_plain_transformers(tmp_path: Path, task: Task)
         # At the default rate, merely dividing a step among trainers moves the final loss by more than the 1% allowed.
         job += ["--lr=3e-4"]
     async with Cluster.start(tmp_path, [Node("trainer")], [Node("validator")], cleanup=True) as cluster:
-        await cluster.open_job(*job, "--steps=30", "--batch=16", "--validation-split=0.25")
+        await cluster.open_job(
+            *job, "--steps=30", "--batch=16", "--validation-split=0.25", f"--out={tmp_path / 'model'}"
+        )
         outcome = await cluster.finish()
+        assert (tmp_path / "model").is_dir()
         data = await export(cluster, outcome)
 
     account = outcome.accounts["trainer"]

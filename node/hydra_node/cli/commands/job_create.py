@@ -28,7 +28,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.options import DEFAULT_MEMORY, TrainingOptions
 from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Task
 
-_COMMON_OPTIONS = ("model", "data", "test", "title", "reward", "label", "epochs", "batch", "lora", "file", "dry_run")
+_COMMON_OPTIONS = ("model", "data", "test", "out", "reward", "label", "epochs", "batch", "lora", "file", "dry_run")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,6 +74,7 @@ def create(
     test: TestOption = "",
     group_by: GroupByOption = [],
     title: Annotated[str, typer.Option(help="Public name of the job. Default: what it trains.")] = "",
+    out: Annotated[Path | None, typer.Option(help="Folder to create for the trained model.")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     task: Annotated[Task | None, typer.Option(help="What the model learns. Default: inferred.")] = None,
     lora: Annotated[int | None, typer.Option(help="LoRA rank; 0 trains all weights.", min=0, max=MAX_LORA_RANK)] = None,
@@ -136,7 +137,7 @@ def create(
     if dry_run:
         client.plan_job(request)
     else:
-        client.create_job(request, wait=wait)
+        client.create_job(request, wait=wait, out=out)
 
 
 def _check_options(context: typer.Context) -> None:
@@ -144,6 +145,8 @@ def _check_options(context: typer.Context) -> None:
     for name, other in (("lora", "head_only"), ("steps", "epochs")):
         if given[name] is not None:
             reject_conflicts(context, f"--{name}", other)
+    if not given["wait"]:
+        reject_conflicts(context, "--no-wait", "out")
     if not (given["model"] and given["data"]):
         raise InvalidOptionError("missing model or data", remedy="pass --model and --data")
     if any(isinstance(value, float) and math.isnan(value) for value in given.values()):

@@ -106,13 +106,17 @@ _log = logging.getLogger(__name__)
 
 
 class TrainedModel(NamedTuple):
-    """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates."""
+    """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates.
+
+    `is_own` says that this process has made the job's files, and so can trust them.
+    """
 
     job_id: int
     spec: TrainingSpec
     checkpoint: Cid
     warnings: tuple[str, ...] = ()
     certifications: tuple[Certification, ...] = ()
+    is_own: bool = False
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
@@ -228,7 +232,7 @@ def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
     """Write only the weights, as one safetensors file. Blocking."""
     with filesystem.scratch_folder(".hydra-", file.parent) as folder:
         program = open_program(ipfs, trained.spec)
-        save_model(program, read_trained(ipfs, trained, program), folder)
+        save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
         filesystem.replace(folder / WEIGHTS_FILE, file)
 
 
@@ -251,7 +255,7 @@ def write_folder(
     program = open_program(ipfs, trained.spec)
     data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
     folder.mkdir()
-    save_model(program, read_trained(ipfs, trained, program), folder)
+    save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
     has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
     card = _model_card(
         trained, read_recipe(program), data_license, metrics or {}, has_8_bits=has_8_bits, test_results=test_results

@@ -49,6 +49,7 @@ def test_only_a_changed_value_opens_another_job() -> None:
     [
         ("max_length = 8", "unknown key 'max_length'.*max-length"),
         ("yes = true", "cannot set yes"),
+        ('out = "elsewhere"', "cannot set out"),
         ('rpc = "https://example.org"', "cannot set rpc"),
         ('wallet = "savings"', "cannot set wallet"),
         ('browsers = "no"', "true or false"),
