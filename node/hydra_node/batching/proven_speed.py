@@ -29,7 +29,7 @@ class ProvenSpeed(WorkerIndexed):
         Args:
             sizes: The local batches that the policy has chosen.
             has_room: Mask of the workers that could take more.
-            send: Each worker's seconds to upload a contribution.
+            send: The seconds that a typical worker takes to upload a contribution, with the shape (..., 1).
         """
         speeds = np.nan_to_num(self._samples.values[:_PROOF_STEPS] / (self._seconds.values[:_PROOF_STEPS] + send))
         # A worker's best step counts against the others' latest. So a pause does not cost it its share, and it can

@@ -3,6 +3,7 @@
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import numpy as np
 import pytest
@@ -17,6 +18,9 @@ STEPS = 20
 SHARE = 64
 RECORDINGS = range(recorded_noise().shape[1])
 CALM, NOISY = 0, (2, 3)
+EXCUSES = ("overhead_seconds", "send_seconds", "compute_seconds")
+
+Lie = Callable[[Telemetry], Telemetry]
 
 
 @dataclass(frozen=True)
@@ -28,7 +32,7 @@ class Machine:
     send: float = 0.1
     unreported: float = 0.0
     outlier: tuple[str, int] | None = None  # the time that is ten seconds longer in one step, and that step
-    lie: Callable[[Telemetry], Telemetry] = lambda report: report
+    lie: Lie = lambda report: report
 
 
 def job(
@@ -164,12 +168,26 @@ def inflates_wait(report: Telemetry) -> Telemetry:
     return replace(report, wait_seconds=1e3)
 
 
+def excuses_its_delays(excuse: str, period: int) -> Lie:
+    steps = itertools.count(1)
+
+    def lie(report: Telemetry) -> Telemetry:
+        fast = claims_link(claims_speed_and_wait(replace(report, overhead_seconds=0.0)))
+        return fast if next(steps) % period else replace(fast, **{excuse: 1000})
+
+    return lie
+
+
+def keeps_a_false_upload_time() -> Lie:
+    """In the first step nobody has uploaded yet, so no median corrects a claim. Afterward, zero means no news."""
+    uploads = itertools.chain([1e-3], itertools.repeat(0.0))
+    return lambda report: replace(claims_speed_and_wait(report), send_seconds=next(uploads))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("honest", "liars"), [(1, 1), (3, 1), (2, 2)])
 @pytest.mark.parametrize("lie", [claims_speed, claims_speed_and_wait, claims_link, inflates_wait])
-def test_false_reports_do_not_starve_honest_machines(
-    lie: Callable[[Telemetry], Telemetry], honest: int, liars: int
-) -> None:
+def test_false_reports_do_not_starve_honest_machines(lie: Lie, honest: int, liars: int) -> None:
     machine = Machine(send=2.0 if lie is claims_link else 0.1)
     sizes, _ = job([machine] * honest + [replace(machine, lie=lie)] * liars, steps=60)
     assert sizes[:, :honest].mean(axis=0).min() >= 0.5 * SHARE
@@ -177,16 +195,10 @@ def test_false_reports_do_not_starve_honest_machines(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("policy", ["waterfill", "rl"])
-@pytest.mark.parametrize("excuse", ["overhead_seconds", "send_seconds", "compute_seconds"])
+@pytest.mark.parametrize("excuse", EXCUSES)
 @pytest.mark.parametrize("period", [2, 5])
 def test_a_liar_who_excuses_its_delays_does_not_starve_honest_machines(policy: str, excuse: str, period: int) -> None:
-    steps = itertools.count(1)
-
-    def lie(report: Telemetry) -> Telemetry:
-        fast = claims_link(claims_speed_and_wait(replace(report, overhead_seconds=0.0)))
-        return fast if next(steps) % period else replace(fast, **{excuse: 1000})
-
-    sizes, _ = job([Machine()] * 3 + [Machine(lie=lie)], policy=policy, steps=100)
+    sizes, _ = job([Machine()] * 3 + [Machine(lie=excuses_its_delays(excuse, period))], policy=policy, steps=100)
     assert sizes[:, :3].mean(axis=0).min() >= 0.75 * SHARE
 
 
@@ -196,3 +208,32 @@ def test_an_accomplice_who_excuses_the_delays_gains_the_pair_nothing(excuse: str
     accomplice = Machine(lie=lambda report: replace(report, **{excuse: 1000}))
     sizes, _ = job([Machine(), Machine(), Machine(lie=claims_speed_and_wait), accomplice], steps=60)
     assert sizes[:, :2].mean(axis=0).min() >= SHARE
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("machine", "slowdown", "liars", "stated_percent"),
+    [
+        (Machine(), 1, 1, 34),
+        (Machine(), 1, 2, 82),
+        (Machine(send=2.0), 1, 1, 44),
+        (Machine(send=10.0), 1, 1, 79),
+        (Machine(), 4, 1, 25),
+    ],
+)
+def test_the_best_lie_wins_the_share_that_the_threat_model_states(
+    machine: Machine, slowdown: int, liars: int, stated_percent: int
+) -> None:
+    lies: list[Callable[[], Lie]] = [
+        lambda: claims_speed,
+        lambda: claims_speed_and_wait,
+        lambda: claims_link,
+        keeps_a_false_upload_time,
+        *(partial(excuses_its_delays, excuse, 5) for excuse in EXCUSES),
+    ]
+    shares = []
+    for make_lie in lies:
+        cheats = [replace(machine, per_sample=slowdown * machine.per_sample, lie=make_lie()) for _ in range(liars)]
+        sizes, _ = job([machine] * (4 - liars) + cheats, steps=100)
+        shares.append(sizes[:, -liars:].sum() / sizes.sum())
+    assert 100 * max(shares) == pytest.approx(stated_percent, abs=1)
