@@ -90,7 +90,7 @@ class JobCreation:
         """
         self._check_request()
         if out:
-            check_destination(out)
+            self._check_destination(out)
         session = self.session
         currency = session.signer.currency
         # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
@@ -182,6 +182,18 @@ class JobCreation:
             raise InvalidOptionError(
                 "only your own code can run your module on a test set", remedy="remove test, and use Job.load_into"
             )
+
+    def _check_destination(self, out: Path) -> None:
+        check_destination(out)
+        # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
+        inputs = list(names.names_in(self.request.data))
+        if not self._has_module and not _is_built_in(self.request):
+            inputs.append(str(self.request.model))
+        for name in inputs:
+            if out.resolve().is_relative_to(Path(name).expanduser().resolve()):
+                raise InvalidOptionError(
+                    f"saving the model as {out} would change the job's input {name!r}", remedy="choose another --out"
+                )
 
     def _reject_reading_options(self, reason: str, *, may_name_license: bool = False) -> None:
         given = [name for name, value in vars(self.request.columns).items() if value != getattr(ReadOptions, name)]
@@ -368,13 +380,17 @@ def _note(report: Listener, text: str) -> None:
     report(Planning(text))
 
 
+def _is_built_in(request: JobRequest) -> bool:
+    return str(request.model) in tuple(SmallModel)
+
+
 def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
     """Return the key by which a request that names its model finds its job again.
 
     The `sources` are its data after `names.resolve`, so that a changed review counts like an edited file.
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
-    inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
+    inputs = ("data",) if _is_built_in(request) else ("model", "data")
     # The test set is no part of the job, so a corrected one must not escrow a second reward.
     return request_key(request, currency, *inputs, data=sources, test=None, group_by=())
 

@@ -150,6 +150,12 @@ def test_a_model_that_could_not_be_saved_is_refused_before_its_job_is_planned(hy
     assert_error(hydra(*create, str(tmp_path / "model"), "--no-wait"), "--out cannot be used with --no-wait")
 
 
+def test_a_model_is_not_saved_where_it_would_make_a_repeated_request_pay_again(hydra: Command, tmp_path: Path) -> None:
+    create = ("job", "create", "--data", str(tmp_path), "--yes")
+    assert_error(hydra(*create, "--model", "cnn", "--out", str(tmp_path / "model")), "would change the job's input")
+    assert_error(hydra(*create, "--model", "gpt2", "--out", "gpt2"), "would change the job's input 'gpt2'")
+
+
 def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
     assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
     assert_error(hydra("job", "show", "99"), "99", "job list")

@@ -108,7 +108,7 @@ _log = logging.getLogger(__name__)
 class TrainedModel(NamedTuple):
     """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates.
 
-    `is_own` says that this process has made the job's files, and so can trust them.
+    `is_own` says that this process has planned the job, and so already trusts its base model.
     """
 
     job_id: int
