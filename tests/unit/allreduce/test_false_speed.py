@@ -62,3 +62,28 @@ def test_a_liar_gets_little_more_than_an_equal_share(announces_early: bool, monk
 def test_a_machine_that_is_really_faster_keeps_its_large_share() -> None:
     shares = shares_of_the_last_member(swarm_of([0.03, 0.03, 0.03, 0.005]), 12)
     assert shares[-1] == pytest.approx(4 * 6 / 9, rel=0.05)
+
+
+def test_a_report_that_arrives_after_the_commit_erases_no_measurement(monkeypatch: pytest.MonkeyPatch) -> None:
+    swarm = swarm_of([0.01] * 3)
+    leader = swarm.present[0].member
+    distant = swarm.present[-1].name
+    handle = leader.handle
+    reports: list[ev.Received] = []
+    requests: list[ev.RequestPlan] = []
+
+    def repeat_reports_late(event: ev.Event, now: float) -> list[ev.Action]:
+        actions: list[ev.Action] = []
+        match event:
+            case ev.Received(sender, msg.Report()) if sender == distant:
+                reports.append(event)
+            case ev.Applied():
+                actions += handle(reports[-1], now)
+        actions += handle(event, now)
+        requests.extend(action for action in actions if isinstance(action, ev.RequestPlan))
+        return actions
+
+    monkeypatch.setattr(leader, "handle", repeat_reports_late)
+    swarm.run(2)
+    timed = requests[-1].telemetry[distant]
+    assert timed.observed_seconds >= timed.compute_seconds

@@ -12,7 +12,7 @@ import math
 import operator
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeVar
 
 import msgspec
@@ -44,7 +44,7 @@ from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import NORM_SLACK
-from hydra_node.batching.telemetry import MAX_SECONDS
+from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 
 # The leader's check of contributions that shard owners omit or reject.
 
@@ -451,8 +451,7 @@ class Proposer:
         if ranges is None:
             if context.synced and not self._plan_requested:
                 self._plan_requested = True
-                known = {peer: context.telemetry[peer] for peer in self.view.members if peer in context.telemetry}
-                context.actions.append(RequestPlan(step, self.view.members, known))
+                context.actions.append(RequestPlan(step, self.view.members, self._timed_reports()))
             return
         participants = tuple(peer for peer in self.view.members if peer not in context.down)
         candidates = tuple(peer for peer in participants if peer not in self._late)
@@ -469,6 +468,16 @@ class Proposer:
             ranges=dict(ranges),
         )
         self._send(self.view.members, proposal.plan)
+
+    def _timed_reports(self) -> dict[str, Telemetry]:
+        """Return the members' own reports, with the times that this leader observed in the last step."""
+        context = self.context
+        # They are added only now, because a report that arrives after the commit replaces the sender's previous one.
+        for peer, seconds in context.observed_seconds.items():
+            if peer in context.telemetry:
+                context.telemetry[peer] = replace(context.telemetry[peer], observed_seconds=seconds)
+        context.observed_seconds.clear()
+        return {peer: context.telemetry[peer] for peer in self.view.members if peer in context.telemetry}
 
     def _propose(self, proposal: Proposal, record: Record) -> None:
         proposal.record = record

@@ -62,6 +62,7 @@ class Context:
     joining: dict[str, int] = field(default_factory=dict)  # the incarnations that await admission
     leaving: set[str] = field(default_factory=set)
     telemetry: dict[str, Telemetry] = field(default_factory=dict)
+    observed_seconds: dict[str, float] = field(default_factory=dict)  # the last step's, until the next is planned
     speeds: LinkSpeeds = field(default_factory=LinkSpeeds)
     flow_control: FlowControl = field(default_factory=FlowControl)
 

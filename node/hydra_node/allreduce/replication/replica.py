@@ -202,7 +202,8 @@ class Replica:
         context = self.context
         slot = self.slot
         self.measure_upload(now)
-        self._read_stopwatch(record)
+        context.observed_seconds = {} if context.stopwatch is None else context.stopwatch.seconds(record)
+        context.stopwatch = None
         context.speeds.on_step(set(record.members))
         if slot is not None and slot.reduction is not None:
             slot.reduction.observe_owners(now)
@@ -221,16 +222,6 @@ class Replica:
         self.transfer.check(record.step, self.peers, now)
         self.transfer.begin_update()
         context.actions.append(ev.Apply(CommittedStep(record, entry.commit_proof, entry.result)))
-
-    def _read_stopwatch(self, record: StepRecord) -> None:
-        """Add the times that this member has observed as the leader to the members' own reports."""
-        context = self.context
-        if context.stopwatch is None:
-            return
-        for peer, seconds in context.stopwatch.seconds(record).items():
-            if peer in context.telemetry:
-                context.telemetry[peer] = replace(context.telemetry[peer], observed_seconds=seconds)
-        context.stopwatch = None
 
     def _open_slot(self, local_log: Log, now: float) -> None:
         """Open the slot at the log's height if this peer is a voter."""
