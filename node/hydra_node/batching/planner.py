@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
-from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed
+from hydra_node.batching.arrays import BoolArray, FloatArray, IntArray, WorkerIndexed, lower_median
 from hydra_node.batching.estimator import History
 from hydra_node.batching.learned import Learned
 from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
@@ -148,10 +148,13 @@ class BatchPlanner:
         self._policy.observe(samples, compute, overhead, send)
 
 
+# Both clamps use the lower median. With the upper one, half of the swarm could make the other half look slow.
+
+
 def _clamp_delay(seconds: FloatArray, history: History, head_start: float) -> FloatArray:
     """Raise reported delays to at most `head_start` seconds below the swarm's median."""
     # In a small swarm, this step's median may be one worker's pause, which must not be charged to the others.
-    typical = np.fmin(median(seconds), median(history.median()))
+    typical = np.fmin(lower_median(seconds), lower_median(history.median()))
     clamped: FloatArray = np.maximum(seconds, typical - head_start)
     return clamped
 
@@ -159,5 +162,5 @@ def _clamp_delay(seconds: FloatArray, history: History, head_start: float) -> Fl
 def _clamp_speed(samples: IntArray, compute: FloatArray) -> FloatArray:
     """Clamp compute times so that no worker is more than `MAX_SPEEDUP` times as fast as the median."""
     per_sample = np.where(samples > 0, compute, np.nan) / np.maximum(samples, 1)
-    clamped: FloatArray = np.maximum(compute, samples * (median(per_sample) / MAX_SPEEDUP))
+    clamped: FloatArray = np.maximum(compute, samples * (lower_median(per_sample) / MAX_SPEEDUP))
     return clamped

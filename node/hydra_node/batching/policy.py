@@ -93,9 +93,7 @@ class BatchPolicy(WorkerIndexed, ABC):
     def _limit_to_proven(self, sizes: IntArray, bounds: Bounds) -> IntArray:
         """Move the samples that a worker's proven speed does not justify to the other workers."""
         batch, costs = bounds.batch, self.costs
-        # The leader cannot time uploads. If each worker's own report counted, a false one would prove a false speed.
-        typical_send = np.nan_to_num(lower_median(costs.sends.robust_mean()))
-        justified = self.proven.justified(sizes, sizes < bounds.most, typical_send)
+        justified = self.proven.justified(sizes, sizes < bounds.most)
         equal_share = batch.total / bounds.present.sum(axis=-1, keepdims=True)
         # Micro-batches that are partly filled take as long as full ones.
         one_round = batch.micro_batch * batch.inner_steps

@@ -23,15 +23,15 @@ class ProvenSpeed(WorkerIndexed):
         self._samples.append(np.where(samples > 0, samples, np.nan))
         self._seconds.append(np.where(samples > 0, seconds, np.nan))
 
-    def justified(self, sizes: IntArray, has_room: BoolArray, send: FloatArray) -> FloatArray:
+    def justified(self, sizes: IntArray, has_room: BoolArray) -> FloatArray:
         """Return the most samples that each worker's speed justifies, compared with those who could take them instead.
 
         Args:
             sizes: The local batches that the policy has chosen.
             has_room: Mask of the workers that could take more.
-            send: The seconds that a typical worker takes to upload a contribution, with the shape (..., 1).
         """
-        speeds = np.nan_to_num(self._samples.values[:_PROOF_STEPS] / (self._seconds.values[:_PROOF_STEPS] + send))
+        # Uploads do not count, because the leader cannot time them: a false report would prove a false speed.
+        speeds = np.nan_to_num(self._samples.values[:_PROOF_STEPS] / self._seconds.values[:_PROOF_STEPS])
         # A worker's best step counts against the others' latest. So a pause does not cost it its share, and it can
         # take over at once from one that has slowed down.
         own = _TOLERANCE * speeds.max(axis=0)

@@ -184,6 +184,11 @@ def keeps_a_false_upload_time() -> Lie:
     return lambda report: replace(claims_speed_and_wait(report), send_seconds=next(uploads))
 
 
+def makes_all_uploads_look_slow() -> Lie:
+    excused = excuses_its_delays("overhead_seconds", 2)
+    return lambda report: replace(excused(report), send_seconds=1000)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("honest", "liars"), [(1, 1), (3, 1), (2, 2)])
 @pytest.mark.parametrize("lie", [claims_speed, claims_speed_and_wait, claims_link, inflates_wait])
@@ -212,28 +217,31 @@ def test_an_accomplice_who_excuses_the_delays_gains_the_pair_nothing(excuse: str
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("machine", "slowdown", "liars", "stated_percent"),
+    ("machine", "slowdown", "honest", "liars", "stated_percent"),
     [
-        (Machine(), 1, 1, 34),
-        (Machine(), 1, 2, 82),
-        (Machine(send=2.0), 1, 1, 44),
-        (Machine(send=10.0), 1, 1, 79),
-        (Machine(), 4, 1, 25),
+        (Machine(), 1, 3, 1, 34),
+        (Machine(), 1, 2, 2, 69),
+        (Machine(), 1, 1, 3, 100),
+        (Machine(), 1, 1, 1, 61),
+        (Machine(send=10.0), 1, 3, 1, 34),
+        (Machine(), 4, 3, 1, 25),
     ],
 )
 def test_the_best_lie_wins_the_share_that_the_threat_model_states(
-    machine: Machine, slowdown: int, liars: int, stated_percent: int
+    machine: Machine, slowdown: int, honest: int, liars: int, stated_percent: int
 ) -> None:
     lies: list[Callable[[], Lie]] = [
         lambda: claims_speed,
         lambda: claims_speed_and_wait,
         lambda: claims_link,
         keeps_a_false_upload_time,
+        makes_all_uploads_look_slow,
         *(partial(excuses_its_delays, excuse, 5) for excuse in EXCUSES),
     ]
     shares = []
     for make_lie in lies:
         cheats = [replace(machine, per_sample=slowdown * machine.per_sample, lie=make_lie()) for _ in range(liars)]
-        sizes, _ = job([machine] * (4 - liars) + cheats, steps=100)
-        shares.append(sizes[:, -liars:].sum() / sizes.sum())
+        sizes, _ = job([machine] * honest + cheats, steps=200)
+        settled = sizes[100:]  # some lies gain a little in every step
+        shares.append(settled[:, honest:].sum() / settled.sum())
     assert 100 * max(shares) == pytest.approx(stated_percent, abs=1)
