@@ -184,11 +184,17 @@ class JobCreation:
             )
 
     def _check_destination(self, out: Path) -> None:
+        if out.exists():
+            raise InvalidOptionError(
+                f"{out} exists", remedy="choose another --out; if this request has a job already, it is not paid again"
+            )
         check_destination(out)
         # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
         inputs = list(names.names_in(self.request.data))
         if not self._has_module and not _is_built_in(self.request):
             inputs.append(str(self.request.model))
+        if self.request.test is not None:
+            inputs.append(str(self.request.test))  # no part of the key, but it is read after the export
         for name in inputs:
             if out.resolve().is_relative_to(Path(name).expanduser().resolve()):
                 raise InvalidOptionError(

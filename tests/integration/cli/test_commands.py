@@ -145,9 +145,10 @@ def test_invalid_data_is_rejected_before_sending(hydra: Command, balances: Balan
 
 def test_a_model_that_could_not_be_saved_is_refused_before_its_job_is_planned(hydra: Command, tmp_path: Path) -> None:
     create = ("job", "create", "--model", "mlp", "--data", "never-read.csv", "--yes", "--out")
-    assert_error(hydra(*create, str(tmp_path)), "exists")
+    assert_error(hydra(*create, str(tmp_path)), "exists", "not paid again")
     assert_error(hydra(*create, str(tmp_path / "none" / "model")), "directory", "does not exist")
     assert_error(hydra(*create, str(tmp_path / "model"), "--no-wait"), "--out cannot be used with --no-wait")
+    assert_error(hydra(*create, str(tmp_path / "model"), "--test", str(tmp_path)), "would change the job's input")
 
 
 def test_a_model_is_not_saved_where_it_would_make_a_repeated_request_pay_again(hydra: Command, tmp_path: Path) -> None:
