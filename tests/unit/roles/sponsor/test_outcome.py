@@ -96,11 +96,12 @@ def test_a_damaged_outcome_cannot_fail_an_export(tmp_path, caplog):
 
 
 def test_warnings_for_the_model_card_quote_no_private_cell(tmp_path):
-    (tmp_path / "test.csv").write_text("employer,label\nAda's Bakery,yes\n")
+    (tmp_path / "test.csv").write_text("employer,label\nAda's Bakery,yes\nstate,yes\n,yes\nAda's Bakery,yes\n")
     trained = [Column("employer", "category", names=("state",)), Column("label", "category", "label", names=("yes",))]
     with open_table(tmp_path / "test.csv", ReadOptions(), print) as table:
         (warning,) = HoldoutRows.read(table, trained).warnings(0)
     assert "employer" in warning and "Ada" not in warning
+    assert warning.startswith("2 row(s)")
 
 
 def test_all_classes_that_fail_alike_are_suggested():

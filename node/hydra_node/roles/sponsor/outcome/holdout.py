@@ -58,6 +58,7 @@ class HoldoutRows:
         places: Where each row is in the source.
         classes: Each row's class. Empty unless the task is to predict one.
         keys: How many rows have each input.
+        new_values: For each column, how many rows have a category that the training data lacks.
     """
 
     table: Table
@@ -66,6 +67,7 @@ class HoldoutRows:
     places: list[str]
     classes: list[str]
     keys: Counter[bytes]
+    new_values: Counter[str]
 
     @classmethod
     def read(cls, table: Table, trained: Sequence[Column]) -> Self:
@@ -73,11 +75,17 @@ class HoldoutRows:
         columns = table.columns_like(trained)
         labels = [each for each in columns.values() if each.role == "label" and each.kind == "category"]
         inputs = _inputs(list(columns.values()))
-        found = cls(table, trained, columns, [], [], Counter())
+        new_categories = {
+            column.name: range(len(known.names), len(column.names))
+            for known, column in zip(trained, columns.values(), strict=True)
+            if column.kind == "category"
+        }
+        found = cls(table, trained, columns, [], [], Counter(), Counter())
         for place, row in table.rows(columns):
             found.places.append(place)
             found.classes.extend(label.names[row[label.name]] for label in labels)
             found.keys[row_key(inputs, row)] += 1
+            found.new_values.update(name for name, new in new_categories.items() if row[name] in new)
         if not found.places:
             raise InvalidDataError(f"{table.name} has no labeled rows", remedy="label them")
         for label in with_role(trained, "label"):
@@ -120,7 +128,8 @@ class HoldoutRows:
                 found.append(f"rows count as wrong if the training data lacks their class: {abbreviate(new)}")
             elif new:
                 # Warnings go into the model card, so they must not quote a private row's cells.
-                found.append(f"the model reads {len(new):,} unknown value(s) of {column.name!r} as missing")
+                rows = self.new_values[column.name]
+                found.append(f"{rows:,} row(s) have a new value of {column.name!r}, which the model reads as missing")
             elif column.missing and lacks_gaps(known):
                 found.append(f"the training data has no gaps in {column.name!r}, so the model reads them as the mean")
         return found
@@ -132,7 +141,8 @@ class HoldoutRows:
             raise InvalidDataError(
                 f"{self.table.name} has no column {name!r} to group by",
                 expected=f"one of {abbreviate(suitable, 30)}",
-                remedy="add it to the test set; photos need a metadata.csv with file_name, label and that column",
+                remedy="name one column in each --group-by, or add it to the test set; photos need a metadata.csv "
+                "with file_name, label and that column",
             )
         profile = self.table.profiles[name]
         inferred = Column(name, "number", date=DateOrder.EVIDENT) if profile.has_dates else Column(name, profile.kind)
