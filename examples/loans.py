@@ -3,7 +3,7 @@
     python examples/loans.py FOLDER
 
 Employees default when their income is unsteady. The income of freelancers is always unsteady, and their savings decide.
-The bank's own records have few freelancers who repaid, so a model learns to distrust all of them.
+The bank's own records have no freelancers who repaid, so a model learns to distrust all of them.
 """
 
 import argparse
@@ -26,7 +26,7 @@ PROFILES = {
 }
 # The number of rows with each profile.
 FILES = {
-    "bank.csv": (250, 150, 4, 60),
+    "bank.csv": (250, 150, 0, 60),
     "cooperative.csv": (0, 0, 120, 40),
     "test.csv": (400, 200, 100, 100),
 }

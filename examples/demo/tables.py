@@ -4,15 +4,15 @@ from pathlib import Path
 
 import numpy as np
 
-from examples.loans import Row, borrowers, write_table
+from examples.loans import FILES, Row, borrowers, write_table
 
 NEGLECTED = "work=freelance, outcome=repaid"
 """The group that the bank's records lack, as an evaluation names it."""
 
 # Employees who repaid and who defaulted, and then freelancers who repaid and who defaulted.
-BANK = (250, 150, 0, 60)
+BANK = FILES["bank.csv"]
 TEST = (400, 200, 200, 100)
-COOPERATIVE = (0, 0, 120, 40)
+COOPERATIVE = FILES["cooperative.csv"]
 CREDIT_UNION = (50, 30, 0, 20)  # uninvited, so validators would doubt rows that contradict the bank's
 MISLABELED = (60, 40, 0, 0)
 COPIED_ROWS = 100

@@ -22,7 +22,7 @@ PASSWORD = "only for trying out"
 HOME = Path("build", "fairer")
 LOANS = Path("build", "loans")
 WEAKEST = "work=freelance, outcome=repaid"
-BANK_ROWS = 464
+BANK_ROWS = 460
 
 pytestmark = pytest.mark.timeout(1500)
 

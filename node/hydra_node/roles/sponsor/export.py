@@ -102,6 +102,11 @@ tokenizer = AutoTokenizer.from_pretrained(".")
 model = AutoModelForSeq2SeqLM.from_pretrained(".")
 tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
 print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
+_NETWORK_USAGE = """\
+from hydra_node import classify  # needs Hydra with the extra "sponsor"
+
+row = {"COLUMN": "VALUE"}  # fill in each of the input columns above
+print(classify(".", [row]))"""
 _log = logging.getLogger(__name__)
 
 
@@ -322,7 +327,7 @@ def _usage(recipe: Recipe) -> str:
         arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
         return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
     if isinstance(recipe, NetworkRecipe):
-        return 'from hydra_node import classify\n\nprint(classify(".", [{"COLUMN": VALUE, ...}]))'
+        return _NETWORK_USAGE
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 
 
@@ -353,6 +358,10 @@ def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
     if has_8_bits:
         return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
     return dtype
+
+
+def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
+    return "; ".join(f"{column.name!r}, {column.describe()}" for column in columns.with_role(recipe.columns, role))
 
 
 def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
@@ -401,6 +410,9 @@ def _model_card(
         "Trained parameters CID": trained.checkpoint,
         "Spec SHA-256": spec.digest().hex(),
     }
+    if isinstance(recipe, NetworkRecipe):
+        facts["Input columns"] = _describe_columns(recipe, "input")
+        facts["Predicted column"] = _describe_columns(recipe, "label")
     return _CARD.format(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         job=trained.job_id,

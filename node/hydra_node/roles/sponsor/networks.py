@@ -27,6 +27,7 @@ from hydra_node.roles.sponsor.options import (
     Note,
     TrainingOptions,
     class_names,
+    mlp_defaults,
     schedule,
     validation_size,
 )
@@ -99,7 +100,8 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
         module = build(network, shape, len(names))
 
     columns = [Column("input", "array", shape=shape, dtype="float32"), Column("label", "category", "label", names)]
-    wanted = partial(validation_size, options, FROM_SCRATCH)
+    defaults = mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
+    wanted = partial(validation_size, options, defaults)
     with split_rows(_encode_rows(data, shape), wanted, options, note) as split:
         dataset = sharded.write(ipfs, columns, split.samples, license_name=data.license_name)
     return Draft(
@@ -110,7 +112,7 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
             Feed(name="input", dtype="float32", shape=shape),
             Feed(name="label", dtype="int32", minimum=0, maximum=len(names) - 1),
         ],
-        schedule=schedule(options, FROM_SCRATCH, len(data), split.held_out, count_trainable(module)),
+        schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module)),
         provenance={"description": network.value, "dataset": str(data.cid)},
         recipe=NetworkRecipe(network, data.used_columns()),
     )

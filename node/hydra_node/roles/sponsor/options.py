@@ -180,6 +180,13 @@ def pretraining_defaults(width: int) -> Defaults:
     return Defaults(3, 32, min(2e-3, 0.25 / width), 500)
 
 
+def mlp_defaults(features: int) -> Defaults:
+    """Return the defaults for the built-in MLP, given the number of its inputs."""
+    # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
+    # 1 / sqrt(features). At the usual rate, a short job on a narrow table would leave them almost as they were.
+    return replace(FROM_SCRATCH, short_job_lr=min(0.03, 0.1 / math.sqrt(features)))
+
+
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
     """Return how many of `rows` to hold out: at least one, unless that is all or the sponsor asks for none."""
     if rows < 2 or options.validation_split == 0:

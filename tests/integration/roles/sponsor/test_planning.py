@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 import torch
 import transformers
+from sklearn.datasets import load_iris
 
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
@@ -397,6 +398,20 @@ def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
     assert classify(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
     with pytest.raises(HydraError, match="row 1, column 'x': absent"):
         classify(tmp_path / "out", [{"y": 1}])
+    card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
+    assert "Input columns: 'x', number" in card and "negative, positive" in card
+
+
+def test_a_default_job_learns_a_small_table(ipfs, draft, tmp_path):
+    flowers = load_iris()
+    named = zip(flowers.feature_names, flowers.data.T, strict=True)
+    inputs = [Column(name, "number", mean=float(values.mean()), scale=float(values.std())) for name, values in named]
+    label = Column("label", "category", "label", tuple(flowers.target_names.tolist()))
+    rows = [dict(zip(flowers.feature_names, values, strict=True)) for values in flowers.data.tolist()]
+    labeled = [row | {"label": target} for row, target in zip(rows, flowers.target.tolist(), strict=True)]
+    export.write_folder(ipfs, train(ipfs, draft("mlp", ([*inputs, label], labeled)))[0], tmp_path / "out")
+    is_right = flowers.target_names[flowers.target] == classify(tmp_path / "out", rows)
+    assert is_right.mean() > 0.93
 
 
 def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_empty(ipfs, draft, tmp_path):
