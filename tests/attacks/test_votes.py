@@ -142,6 +142,8 @@ async def test_silent_providers_do_not_make_a_jury_cut_the_pay(
     steps = 24
     for module in ("audited_job", "coalition"):  # a stake that allows only one step in a segment
         monkeypatch.setattr(f"tests.support.validator.{module}.STAKE", 33 * HYDRA)
+    # The moles' records outlive the test. Renewing them would swamp this event loop, which the bootstrap peer shares.
+    monkeypatch.setattr("hydra_node.p2p.dht.service.REPUBLISH_SECONDS", 3600.0)
     terms = {"min_trainers": 1, "steps": steps, "rate": HYDRA, "window": 60, "audit_rate": 0.0}
     async with (
         audited_job(world, {"val": Seat()}, "ann", "juror", **terms) as job,
