@@ -26,6 +26,7 @@ def score_all(folder: Path, threads: int, batch_tokens: int) -> list[CampaignSco
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1800)  # it needs eight minutes of a slow core, which other tests share
 def test_instruction_sets_threads_and_batch_sizes_change_nothing(folder: Path) -> None:
     with start_machine("sse4") as old, start_machine("avx2") as new:
         first, second = old.submit(score_all, folder, 1, 30), new.submit(score_all, folder, 2, 2048)
