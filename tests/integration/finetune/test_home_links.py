@@ -1,4 +1,4 @@
-"""`job create --links home` trains with local steps and 4-bit vectors, pays honest work and slashes skipped steps."""
+"""`job create --links home --local-steps` trains with 4-bit vectors, pays honest work and slashes skipped steps."""
 
 import json
 from pathlib import Path
@@ -18,7 +18,7 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     digits = load_digits()
     np.savez(tmp_path / "digits.npz", X=(digits.data / 16).astype(np.float32), y=digits.target)
     job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--links=home", "--steps=400", "--batch=24")
-    terms = ("--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
+    terms = ("--local-steps=20", "--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
     async with Cluster.start(tmp_path, [*HONEST, CHEAT], [Node("validator")]) as cluster:
         await cluster.open_job(*job, *terms)
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]

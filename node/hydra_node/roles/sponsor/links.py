@@ -22,11 +22,13 @@ class Links(NamedTuple):
         kind: Where the trainers are.
         local_steps: Those that the sponsor has asked for, if any; 1 is synchronous.
         max_lr: How far local steps may raise the learning rate.
+        is_closed: Whether the sponsor names the trainers. Only then are local steps chosen without being asked for.
     """
 
     kind: Literal["home", "lan"] = "lan"
     local_steps: int | None = None
     max_lr: float = 0.0
+    is_closed: bool = False
 
     def adapt(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec:
         """Return the version of a synchronous float32 spec that suits these links.
@@ -46,6 +48,10 @@ class Links(NamedTuple):
         spec = spec.replace(codec="int4")
         if self.local_steps:
             return with_local_steps(spec, self.local_steps, self.max_lr)
+        if not self.is_closed:
+            # An outer step moves the model as far as all of its local steps, so a stranger could plant a backdoor
+            # with one false contribution of an ordinary norm, which audits would probably not draw.
+            return with_local_steps(spec, 1)
         wanted = max(MIN_LOCAL_STEPS, math.ceil(COMPUTE_RATIO * exchange_seconds(spec) / step_seconds))
         most = min(wanted, MAX_LOCAL_STEPS, spec.steps // MIN_OUTER_STEPS, MAX_GLOBAL_BATCH // spec.global_batch)
         # Equal outer steps add the fewest samples to the job.

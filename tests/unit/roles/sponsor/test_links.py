@@ -24,6 +24,7 @@ from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 
 SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000)
+CLOSED = Links("home", is_closed=True)
 
 
 def chosen(links: Links, samples_per_s: float, spec: TrainingSpec = SPEC) -> TrainingSpec:
@@ -34,9 +35,14 @@ def test_a_lan_trains_synchronously_without_quantization() -> None:
     assert chosen(Links("lan"), 100) == SPEC
 
 
+@pytest.mark.parametrize("speed", [5, 400, 1e6])
+def test_an_open_job_on_home_links_differs_from_a_lan_job_only_in_its_codec(speed: float) -> None:
+    assert chosen(Links("home", max_lr=1.0), speed) == SPEC.replace(codec="int8")
+
+
 @pytest.mark.parametrize("speed", [5, 50, 400])
 def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int) -> None:
-    spec = chosen(Links("home"), speed)
+    spec = chosen(CLOSED, speed)
     computing = spec.global_batch / spec.min_trainers / speed
     assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
     terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
@@ -46,7 +52,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
 
 def test_a_large_swarm_takes_more_local_steps_because_it_shares_a_relay() -> None:
     few, many = (SPEC.replace(min_trainers=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
-    assert chosen(Links("home"), 20, many).inner_steps > 3 * chosen(Links("home"), 20, few).inner_steps
+    assert chosen(CLOSED, 20, many).inner_steps > 3 * chosen(CLOSED, 20, few).inner_steps
     terms = TrainingTerms(1, 10**9, SPEC.steps, 1)
     assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
 
@@ -69,9 +75,9 @@ def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, row
 @pytest.mark.parametrize(
     ("links", "lr"),
     [
-        (Links("home", max_lr=0.01), 0.002),
-        (Links("home", max_lr=0.0015), 0.0015),
-        (Links("home"), 0.001),
+        (CLOSED._replace(max_lr=0.01), 0.002),
+        (CLOSED._replace(max_lr=0.0015), 0.0015),
+        (CLOSED, 0.001),
         (Links("lan", max_lr=0.01), 0.001),
     ],
 )
@@ -114,22 +120,22 @@ def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: i
 
 
 def test_a_slow_enough_model_needs_no_local_steps() -> None:
-    assert chosen(Links("home"), 0.5) == SPEC
+    assert chosen(CLOSED, 0.5) == SPEC
 
 
 @pytest.mark.parametrize("steps", [40, 59, 300, 1001])
 def test_a_short_job_keeps_enough_outer_steps(steps: int) -> None:
-    spec = chosen(Links("home"), 1e6, SPEC.replace(steps=steps))
+    spec = chosen(CLOSED, 1e6, SPEC.replace(steps=steps))
     assert spec.local and spec.steps >= MIN_OUTER_STEPS
 
 
 def test_a_very_short_job_is_synchronous_with_8_bits() -> None:
-    spec = chosen(Links("home"), 100, SPEC.replace(steps=39))
+    spec = chosen(CLOSED, 100, SPEC.replace(steps=39))
     assert (spec.local, spec.codec, spec.steps) == (None, "int8", 39)
 
 
 def test_the_sponsor_may_choose_the_local_steps() -> None:
-    assert chosen(Links("home"), 1e6).inner_steps == 477
+    assert chosen(CLOSED, 1e6).inner_steps == 477
     assert chosen(Links("home", 64), 1e6).inner_steps == 64
 
 
