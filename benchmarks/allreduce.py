@@ -3,8 +3,9 @@
     python -m benchmarks.allreduce [--peers N --mb M --codec C] [--tls | --plain] [--rounds 9]
         [--others PYTHON] [--json PATH]
 
-`bare` is a reduce-scatter and all-gather over the bulk transport only. `recorded` is what trainers use: a `Collective`
-with digests, votes and a step record. gloo has neither encryption nor fault tolerance, so it is the lower bound.
+`bare` is a reduce-scatter and all-gather over the bulk transport only. `recorded` is what paid trainers use: a
+`Collective` with a roster, signed contributions, clipping, votes and a step record. gloo has neither encryption nor
+fault tolerance, so it is the lower bound.
 Contenders are interleaved by round, which lasts from the first rank's start to the last rank's finish. All ranks share
 this machine's cores, so the results show the CPU cost per byte, not network performance.
 """
@@ -28,6 +29,7 @@ from harness.networks import Network
 from harness.processes import receive
 from hydra_node.allreduce.tensor.codec import CODECS
 
+MODE = result.Mode.PAID
 CASES = ((2, 100), (4, 100), (8, 16))
 ELEMENTS_PER_MB = 250_000
 OVERHEAD = "record overhead"
@@ -222,6 +224,7 @@ def main() -> None:
     parser.add_argument("--others", default=os.environ.get("HYDRA_OTHERS", ""), help=result.OTHERS)
     parser.add_argument("--json", type=Path)
     arguments = parser.parse_args()
+    MODE.announce()
     cases = ((arguments.peers or 4, arguments.mb or 100),) if arguments.peers or arguments.mb else CASES
     transports = ["tls"] if arguments.tls else ["plain"] if arguments.plain else ["plain", "tls"]
     forms = arguments.form or ["bare", "recorded"]
@@ -239,7 +242,7 @@ def main() -> None:
         found = measure([*others, *ours], peers, megabytes, arguments.rounds, arguments.others)
         show(found)
         rows += found
-    result.write(arguments.json, "allreduce", rows, ("torch", "numpy", "blake3"))
+    result.write(arguments.json, "allreduce", rows, ("torch", "numpy", "blake3"), mode=MODE)
 
 
 def run(program: Callable[[], None]) -> None:

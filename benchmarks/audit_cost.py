@@ -36,6 +36,7 @@ from hydra_node.roles.sponsor.options import AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import Timing
 
+MODE = result.Mode.PAID
 HYDRA = 10**18
 MAINNET = 1
 REWARD = 10**6 * HYDRA  # with a small reward, the usual stake would be worth more hours, and audits would cost less
@@ -179,6 +180,7 @@ def main() -> None:
     parser.add_argument("--processes", action="store_true", help="compare the simulation with a real job")
     parser.add_argument("--json", type=Path)
     arguments = parser.parse_args()
+    MODE.announce()
     rows = []
     if arguments.processes:
         with tempfile.TemporaryDirectory() as folder:
@@ -188,7 +190,7 @@ def main() -> None:
             rows += _printed(honest_jobs(name, case, arguments.runs))
             for cheating in (Cheating.SKIPS, Cheating.RACES):
                 rows += _printed(cheated_jobs(name, case, cheating, 10 * arguments.runs))
-    result.write(arguments.json, "audit_cost", rows)
+    result.write(arguments.json, "audit_cost", rows, mode=MODE)
 
 
 if __name__ == "__main__":

@@ -24,6 +24,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.options import Options
@@ -42,6 +43,7 @@ from hydra_node.roles.sponsor import networks, packaging
 from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import allocator
 
+MODE = result.Mode.UNPAID
 TRAINERS = 4
 CASES = {
     "identical": (0.25, 0.25, 0.25, 0.25),
@@ -134,7 +136,9 @@ async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, An
             with workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
                 members = Options(min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
-                await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
+                await Collective(host.node, host.identity, swarm, workload, members, policy=TRUSTED_PEERS).run(
+                    spec.steps
+                )
             outcome = {
                 # The first report also covers finding the peers, so the first step counts with its slowest member.
                 "first": sum(workload.timings[0]),
@@ -225,7 +229,9 @@ def main() -> None:
     if options.member is not None:
         allocator.retain_freed_memory()
         asyncio.run(train(*options.member))
-    elif options.record is not None:
+        return
+    MODE.announce()
+    if options.record is not None:
         record(options.record, options.steps)
     else:
         chosen = itertools.product(options.cases, options.modes, options.policies)
@@ -234,7 +240,7 @@ def main() -> None:
         for row in rows:
             figures = "".join(f"{row[key]:9.3f}" for key in ("min", "median", "max"))
             print(f"{row['case']:24}{row['contender']:12}{row['metric']:12}{figures}")
-        result.write(options.json, "batch_processes", rows, ("torch",), steps=options.steps)
+        result.write(options.json, "batch_processes", rows, ("torch",), steps=options.steps, mode=MODE)
 
 
 if __name__ == "__main__":

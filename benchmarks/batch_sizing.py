@@ -28,6 +28,7 @@ from hydra_node.batching.planner import POLICIES
 from hydra_node.batching.policy import BatchPolicy
 from hydra_node.batching.water_filling import Batch
 
+MODE = result.Mode.LOCAL
 CONTENDERS = ("equal", "waterfill", "no_network", "rl")
 RIVALS = ("waterfill", "no_network")
 
@@ -140,6 +141,7 @@ def main() -> None:
     parser.add_argument("--weights", type=Path, help="weights of the rl policy (default: the bundled ones)")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
+    MODE.announce()
     weights = load_file(options.weights) if options.weights else pretrained_weights()
     seeds = range(*map(int, options.seeds.split(":")))
     usual_size = Size(options.workers, Batch(options.batch or 64 * options.workers))
@@ -162,7 +164,9 @@ def main() -> None:
                 for rival in RIVALS
                 if rival in ratios
             ]
-        result.write(options.json, "batch_sizing", rows, ("numpy",), seeds=options.seeds, workers=options.workers)
+        result.write(
+            options.json, "batch_sizing", rows, ("numpy",), seeds=options.seeds, workers=options.workers, mode=MODE
+        )
 
 
 if __name__ == "__main__":

@@ -25,6 +25,7 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.web.gateway.download import prepare_download
 from hydra_node.web.gateway.protocol import result_digest
 
+MODE = result.Mode.LOCAL
 NAMES = ("cnn", *MODELS)
 
 
@@ -35,18 +36,19 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=5, help="timed batches of each contender")
     parser.add_argument("--json", type=Path, help="also write the rows to this file")
     options = parser.parse_args()
+    MODE.announce()
     rows: list[result.Row] = []
     brand = Brand[options.browser.upper()]
     if brand.executable is None:
         print(brand.absence)
-        result.write(options.json, "browser_speed", rows, absent={"browser": brand.absence})
+        result.write(options.json, "browser_speed", rows, absent={"browser": brand.absence}, mode=MODE)
         return
     for name in options.models:
         with tempfile.TemporaryDirectory() as folder, browser_engine(brand) as engine:
             for measured in _measure(engine, _program(name, Path(folder)), options.turns):
                 rows.append(result.row(name, *measured))
                 print("{case:12}{contender:9}{metric:16}{median:12.4g} {unit}".format(**rows[-1]), flush=True)
-    result.write(options.json, "browser_speed", rows, ("numba",))
+    result.write(options.json, "browser_speed", rows, ("numba",), mode=MODE)
 
 
 def _program(name: str, folder: Path) -> Program:

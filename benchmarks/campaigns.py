@@ -44,6 +44,7 @@ from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
 
+MODE = result.Mode.LOCAL
 SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 20, 50, 20, 1000
 Figure = tuple[str, str, float]  # contender, metric, value
 
@@ -211,6 +212,7 @@ def main() -> None:
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
+    MODE.announce()
     allocator.retain_freed_memory()
     corpora, rows = list(read_corpora(options.paths)), []
     for corpus in corpora:
@@ -227,7 +229,7 @@ def main() -> None:
             rows.append(result.row(corpus.name, contender, metric, "", values))
             figures = f"{np.mean(values):7.3f} ({min(values):.3f} to {max(values):.3f})"
             print(f"{corpus.name:<20}{contender:<40}{metric:<12}{figures}", flush=True)
-        result.write(options.json, "campaigns", rows, ("torch", "transformers", "scikit-learn"))
+        result.write(options.json, "campaigns", rows, ("torch", "transformers", "scikit-learn"), mode=MODE)
 
 
 if __name__ == "__main__":

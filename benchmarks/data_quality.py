@@ -27,6 +27,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import Submission, score_campaign
 
+MODE = result.Mode.LOCAL
 NEIGHBOURS = 5
 Array = np.ndarray[Any, np.dtype[Any]]
 
@@ -82,6 +83,7 @@ def main() -> None:
     parser.add_argument("--rows", type=int, default=4000, help="most rows taken of one file")
     parser.add_argument("--splits", type=int, default=1, help="random splits of each file")
     options = parser.parse_args()
+    MODE.announce()
     files = sorted(options.data.glob("*.npz"))
     if not files:
         parser.error(f"{options.data} holds no .npz file")
@@ -112,7 +114,7 @@ def _write(path: Path, found: dict[str, dict[str, list[float]]]) -> None:
     rows = [
         result.row(case, name, "auroc", "", aurocs) for case, each in found.items() for name, aurocs in each.items()
     ]
-    result.write(path, "data_quality", rows, ("numpy", "scikit-learn"))
+    result.write(path, "data_quality", rows, ("numpy", "scikit-learn"), mode=MODE)
 
 
 if __name__ == "__main__":

@@ -42,6 +42,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact_trainer import ExactTrainer
 from hydra_node.compute.spec import AdamWSpec
 
+MODE = result.Mode.LOCAL
 SCRATCH = "gpt"
 UNITS = {"seconds": "s", "memory": "MB", "loss": "nats", "accuracy": ""}
 IMAGE_SUFFIXES = (".jpg", ".jpeg", ".png")
@@ -257,6 +258,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
+    MODE.announce()
 
     # This comes first, so that the download and the one-time compilation of the kernels are not timed.
     error = in_new_process(gradient_error, options)
@@ -271,7 +273,9 @@ def main() -> None:
         ]
     ratios = (f"{name} {figures['exact'][name] / figures['plain'][name]:.2f}x" for name in ("seconds", "memory"))
     print("exact / plain", *ratios, sep="  ")
-    result.write(options.json, "exact", rows, ("torch", "numba"), model=options.model, threads=options.threads)
+    result.write(
+        options.json, "exact", rows, ("torch", "numba"), model=options.model, threads=options.threads, mode=MODE
+    )
 
 
 if __name__ == "__main__":

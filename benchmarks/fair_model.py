@@ -39,6 +39,7 @@ from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
 from hydra_validator.scoring.score import Submission, score_campaign
 
+MODE = result.Mode.LOCAL
 CONTENDERS = ("reference", "everything", "open", "invited", "honest")
 METRICS = ("worst_group", "worst_group_lazy")
 _FEATURE_SCALE = 64
@@ -120,6 +121,7 @@ def main() -> None:
     parser.add_argument("--seeds", type=int, default=5)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
+    MODE.announce()
     allocator.retain_freed_memory()
     print(" " * 42 + "".join(f"{contender:>12}" for contender in CONTENDERS))
     rows = []
@@ -129,7 +131,7 @@ def main() -> None:
             rows += run(corpus, load_models(corpus), range(1, options.seeds + 1))
         except HydraError as error:
             print(f"{path.name}: skipped ({error})", file=sys.stderr)
-        result.write(options.json, "fair_model", rows, ("torch", "transformers", "scikit-learn"))
+        result.write(options.json, "fair_model", rows, ("torch", "transformers", "scikit-learn"), mode=MODE)
     if not rows:
         sys.exit("no file could be measured")
 

@@ -52,6 +52,7 @@ from hydra_node.errors import HydraError
 from hydra_node.system import allocator
 from hydra_node.system.supervisor import Event
 
+MODE = result.Mode.PAID
 KILLED = Node("killed")
 CHEAT = Node("cheat", attack="bit-flip@0")
 HONEST = (Node("trainer-a", ("--threads", "2")), Node("trainer-b", env={"NUMBA_CPU_NAME": "generic"}), KILLED)
@@ -90,7 +91,7 @@ class Report:
 
     def save(self) -> None:
         packages = ("torch", "transformers", "peft")
-        result.write(self.path, "finetune", self.rows, packages, checks=self.checks, **self.details)
+        result.write(self.path, "finetune", self.rows, packages, checks=self.checks, mode=MODE, **self.details)
 
 
 async def run_job(folder: Path, options: Sequence[str], minutes: float, report: Report) -> JobData:
@@ -212,6 +213,7 @@ def main() -> int:
     mode.add_argument("--trainer", action="store_true", help="compare only what a sample costs a trainer")
     mode.add_argument("--speed", action="store_true", help="inject no faults, and compare the time with one core's")
     arguments, given = parser.parse_known_args()
+    MODE.announce()
     allocator.retain_freed_memory()
     report = Report(arguments.json, model=arguments.model, data=Path(arguments.data).name)
     with workspace.locked(arguments.json) as folder:

@@ -42,6 +42,7 @@ from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger
 from hydra_node.web.gateway.pool import ComputeOptions
 
+MODE = result.Mode.LOCAL
 PARAMETERS = 483_466
 NATIVE_SECONDS, BROWSER_SECONDS = 0.67, 1.26  # for one micro-batch
 PHONES = 16
@@ -171,6 +172,7 @@ def main() -> None:
     add("--seed", type=int, default=1)
     add("--json", type=Path, help="write the results to this file")
     arguments = parser.parse_args()
+    MODE.announce()
     job = default_job(arguments.native_seconds)
     liability = WageTerms.of(job, OPTIONS.commission).liability
     print(f"stake {job.terms.stake / HYDRA:.0f} HYDRA, full bond {liability / HYDRA:.0f} HYDRA")
@@ -179,7 +181,7 @@ def main() -> None:
         for metric, value in run_case(case, arguments).items():
             rows.append(result.row(case, "gateway", metric, UNITS.get(metric, ""), [value]))
             print(f"{case:12}{metric:16}{value:8.3f} {UNITS.get(metric, '')}", flush=True)
-    result.write(arguments.json, "gateway", rows, ("numpy",))
+    result.write(arguments.json, "gateway", rows, ("numpy",), mode=MODE)
 
 
 if __name__ == "__main__":

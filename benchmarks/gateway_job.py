@@ -26,6 +26,7 @@ from examples.demo.cluster import NODE, STAKE, Cluster, Node
 from examples.demo.program import run
 from harness.data import SUPPORT_REQUESTS, find
 
+MODE = result.Mode.PAID
 WAIT_SECONDS = 600
 WARM_UP_STEPS = 1  # after the browser's first accepted result
 
@@ -113,6 +114,7 @@ def main() -> None:
     parser.add_argument("--steps", type=int, default=30)
     parser.add_argument("--json", type=Path, default=Path("build/bench-gateway_job.json"), help="result file")
     arguments = parser.parse_args()
+    MODE.announce()
     if arguments.data is None or not shutil.which("chromium"):
         parser.error("this needs chromium, and data: pass --data, or run `make data`")
     with workspace.locked(arguments.json) as folder:
@@ -120,7 +122,7 @@ def main() -> None:
     for metric, value in figures.items():
         print(f"{metric:14}{value:8.3f}")
     rows = [result.row("chromium", "gateway", metric, "", [value]) for metric, value in figures.items()]
-    result.write(arguments.json, "gateway_job", rows, ("numba", "playwright"))
+    result.write(arguments.json, "gateway_job", rows, ("numba", "playwright"), mode=MODE)
 
 
 if __name__ == "__main__":

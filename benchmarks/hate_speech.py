@@ -21,6 +21,8 @@ from benchmarks.support import hate_speech, result
 from benchmarks.support.hate_speech import Case, Part
 from hydra_node.roles.sponsor.review.moderation import MODEL, Moderator
 
+MODE = result.Mode.LOCAL
+
 
 class Figure(NamedTuple):
     """How many of a subset's texts were "missed", if they are hateful, or else "flagged"."""
@@ -49,6 +51,7 @@ def main() -> None:
     parser.add_argument("--model", default=MODEL, help="hub name or folder")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
+    MODE.announce()
     cases = hate_speech.written(options.part)
     if options.tweets:
         cases += hate_speech.tweets(options.tweets, options.part)
@@ -68,7 +71,7 @@ def main() -> None:
         rows.append(result.row(subset, name, metric, "", [errors / texts]) | {"errors": errors, "texts": texts})
         print(f"{subset:<44}{metric:<8}{errors:4} of {texts:3}")
     print(f"{speed:.0f} texts per CPU second, {megabytes:,.0f} MB resident")
-    result.write(options.json, "hate_speech", rows, ("torch", "transformers"), part=options.part)
+    result.write(options.json, "hate_speech", rows, ("torch", "transformers"), part=options.part, mode=MODE)
 
 
 if __name__ == "__main__":

@@ -90,6 +90,7 @@ from hydra_node.roles.sponsor.base_model import locate
 from hydra_node.roles.sponsor.options import TrainingOptions
 from hydra_node.system import allocator
 
+MODE = result.Mode.PAID
 MBIT = 1e6 / 8
 TRAINERS = (Link(20 * MBIT, 0.015), Link(10 * MBIT, 0.025), Link(3 * MBIT, 0.06), Link(5 * MBIT, 0.09))
 VALIDATOR, SERVER = Link(20 * MBIT, 0.025), Link(1000 * MBIT, 0.025)
@@ -133,7 +134,7 @@ class Report:
         for metric, value in figures.items():
             values = value if isinstance(value, Sequence) else [value]
             self.rows.append(result.row(self.case, contender, metric, UNITS.get(metric, ""), values))
-        result.write(self.path, "home_links", self.rows, ("torch", "transformers", "peft"), **self.details)
+        result.write(self.path, "home_links", self.rows, ("torch", "transformers", "peft"), mode=MODE, **self.details)
 
 
 class Trained(NamedTuple):
@@ -436,6 +437,7 @@ def parse_arguments() -> argparse.Namespace:
 
 def main() -> None:
     arguments = parse_arguments()
+    MODE.announce()
     allocator.retain_freed_memory()
     report = Report(arguments.json, arguments.seed)
     if not arguments.others and arguments.case != ["homes"]:

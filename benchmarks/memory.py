@@ -35,6 +35,8 @@ from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.system.filesystem import folder_on_disk
 
+MODE = result.Mode.LOCAL
+
 # torch is imported inside the functions that need it, because it would count toward the memory of `hydra`.
 
 RANK = 8
@@ -187,6 +189,7 @@ def main() -> None:
     parser.add_argument("--threads", type=int, default=multiprocessing.cpu_count())
     parser.add_argument("--json", type=Path)
     options = parser.parse_args()
+    MODE.announce()
 
     with tempfile.TemporaryDirectory(prefix="hydra-", dir=folder_on_disk()) as folder:
         counts, planned = in_new_process(prepare, options, Path(folder))
@@ -204,7 +207,7 @@ def main() -> None:
         for metric, values in metrics.items()
     ]
     settings = {"model": options.model, "tokens": options.tokens, "threads": options.threads}
-    result.write(options.json, "memory", rows, ("torch", "peft", "numba"), **settings)
+    result.write(options.json, "memory", rows, ("torch", "peft", "numba"), mode=MODE, **settings)
 
 
 if __name__ == "__main__":

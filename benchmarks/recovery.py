@@ -21,6 +21,7 @@ from benchmarks.support import result
 from harness.crashing_swarm import swarm
 from harness.networks import NamespacesUnavailableError, Switch
 
+MODE = result.Mode.UNPAID
 FAULTS = ("kill", "stop", "cut")
 FIGURES = ("min", "median", "max")
 
@@ -54,6 +55,7 @@ def main() -> None:
     parser.add_argument("--victim", choices=("leader", "other"))
     parser.add_argument("--json", type=Path)
     arguments = parser.parse_args()
+    MODE.announce()
     rows = []
     for fault in [arguments.fault] if arguments.fault else FAULTS:
         for victim in [arguments.victim] if arguments.victim else ["leader", "other"]:
@@ -61,7 +63,7 @@ def main() -> None:
                 rows += asyncio.run(measure(arguments.peers, arguments.mb, fault, victim, arguments.trials))
             except NamespacesUnavailableError as error:
                 print(f"{fault} {victim}: skipped: {error}")
-    result.write(arguments.json, "recovery", rows)
+    result.write(arguments.json, "recovery", rows, mode=MODE)
 
 
 if __name__ == "__main__":

@@ -58,7 +58,7 @@ def page(reports: Sequence[dict[str, Any]]) -> str:
             "",
             f"## {name}",
             "",
-            f"`python -m benchmarks.{name}` on {report['date']}; {machine}; {versions}.",
+            f"`python -m benchmarks.{name}` in the {report['mode']} mode, on {report['date']}; {machine}; {versions}.",
             "",
         ]
         for contender, reason in report.get("absent", {}).items():

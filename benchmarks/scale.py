@@ -32,6 +32,7 @@ from harness.virtual_dht import World
 from harness.virtual_swarm import Job, StalledError, Swarm
 from hydra_node.allreduce.options import Options
 
+MODE = result.Mode.UNPAID
 FULL = (256, 1_000, 10_000)
 EVERY_STEP = Job()
 LOCAL_STEPS = Job(samples=500 * EVERY_STEP.samples, codec="int4")
@@ -241,13 +242,14 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", type=Path, help="write the results to this file")
     options = parser.parse_args()
+    MODE.announce()
     rows = limit_rows(options.seed) + chain_rows()
     rows += swarm_rows(options.members, options.steps, options.seed) + dht_rows(options.nodes, options.seed)
     print(__doc__.split("\n\n", 1)[1])
     show(rows)
     links = [device.up / MEGABIT for device in sample_devices(1000, options.seed)]
     print(f"\nMedian uplink: {statistics.median(links):.0f} Mbit/s. Mean session: {MEAN_SESSION_SECONDS / 3600:.0f} h.")
-    result.write(options.json, "scale", rows, ("numpy",), seed=options.seed)
+    result.write(options.json, "scale", rows, ("numpy",), seed=options.seed, mode=MODE)
 
 
 if __name__ == "__main__":

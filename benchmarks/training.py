@@ -26,6 +26,7 @@ from benchmarks.support import result
 from benchmarks.workers import WORKERS
 from benchmarks.workers.training import BATCH
 
+MODE = result.Mode.UNPAID
 WARM_UP_STEPS = 3
 RECOVERY_STEPS = 3
 THIRD_PARTY = ("torchft", "hivemind")
@@ -160,6 +161,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--steps", type=int, default=6)
     arguments = parser.parse_args()
+    MODE.announce()
     rows = measure(arguments.others, arguments.rounds, arguments.steps)
     print(f"{'seconds':44}{'min':>9}{'median':>9}{'max':>9}")
     for row in rows:
@@ -169,7 +171,7 @@ def main() -> None:
     for case, baseline in (("one member", "plain"), ("two members", "ddp")):
         print(f"{case}: {median[case, 'hydra'] / median[case, baseline] - 1:+.1%} over {baseline}")
     print(f"speedup of two members: {median['one member', 'hydra'] / median['two members', 'hydra']:.2f}")
-    result.write(arguments.json, "training", rows, ("torch",))
+    result.write(arguments.json, "training", rows, ("torch",), mode=MODE)
 
 
 if __name__ == "__main__":

@@ -16,6 +16,7 @@ import numpy as np
 
 from harness.networks import Switch
 from harness.processes import emit
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.allreduce.options import Options
@@ -80,7 +81,9 @@ async def run_member(rank: int, peers: int, megabytes: int, host: str, entry: st
         if entry == "-":
             await asyncio.Event().wait()
         workload = ConstantWorkload(rank, megabytes * ELEMENTS_PER_MB)
-        await Collective(node, identity, b"recovery", workload, Options(min_members=peers)).run(10**9)
+        await Collective(node, identity, b"recovery", workload, Options(min_members=peers), policy=TRUSTED_PEERS).run(
+            10**9
+        )
 
 
 @dataclass

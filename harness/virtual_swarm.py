@@ -2,7 +2,8 @@
 
 Large messages share a machine's link, and small ones take priority over them. Oversized messages are dropped as a real
 node would. Vectors of 64 chunks stand in for longer ones. Hashing, summation and signature
-verification take no time. Members have the options of a paid job, and a machine that leaves closes no connection.
+verification take no time. Members have the timeouts of a paid job, but trust each other. A machine that leaves closes
+no connection.
 """
 
 import hashlib
@@ -24,6 +25,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.commit_proof import CommitProof, founding_ballot
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
@@ -201,7 +203,7 @@ class Swarm:
         min_members = self._members if is_founder else self._members + 1  # or it could found a swarm by itself
         # Without history a newcomer needs a snapshot, as it would late in a job.
         options = Options(min_members=min_members, history_bytes=0, grace=grace)
-        member = Member(ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job))
+        member = Member(ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job, policy=TRUSTED_PEERS))
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(
             0.0, lambda: self._feed(machine, ev.Discovered(tuple(each.name for each in self.present[:MAX_PUBLISHERS])))

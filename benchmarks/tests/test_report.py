@@ -17,13 +17,24 @@ def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
         result.row("4x100MB plain fp32 bare", "gloo", "time", "s", [1.23]),
     ]
     result.write(
-        tmp_path / "one.json", "allreduce", rows, ("numpy", "no-such-package"), absent={"hivemind": "not named"}
+        tmp_path / "one.json",
+        "allreduce",
+        rows,
+        ("numpy", "no-such-package"),
+        absent={"hivemind": "not named"},
+        mode=result.Mode.PAID,
     )
-    result.write(tmp_path / "two.json", "chain", [result.row("transfers", "anvil", "tx_per_s", "", [7.0, 9.0])])
+    result.write(
+        tmp_path / "two.json",
+        "chain",
+        [result.row("transfers", "anvil", "tx_per_s", "", [7.0, 9.0])],
+        mode=result.Mode.PAID,
+    )
     written = json.loads((tmp_path / "one.json").read_text())
     assert written["versions"]["no-such-package"] == "absent"
     page = report.write([tmp_path / "one.json", tmp_path / "two.json"], tmp_path).read_text()
     assert "| 4x100MB | hydra | time, s | 0.1 | 0.2 | 0.3 | 3 |" in page
+    assert written["mode"] == "paid" and "in the paid mode" in page
     assert "Absent: hivemind (not named)." in page
     assert page.index("## allreduce") < page.index("## chain")
     assert ">1.23<" in (tmp_path / "benchmarks.svg").read_text()
@@ -32,6 +43,12 @@ def test_page_lists_all_rows_and_absent_contenders(tmp_path: Path) -> None:
 def test_every_benchmark_is_listed() -> None:
     modules = {path.stem for path in Path(report.__file__).parent.glob("*.py")} - {"__init__", "__main__", "report"}
     assert {benchmark.name for benchmark in BENCHMARKS} == modules
+
+
+def test_every_benchmark_prints_its_mode() -> None:
+    for benchmark in BENCHMARKS:
+        source = Path(report.__file__).with_name(f"{benchmark.name}.py")
+        assert "MODE.announce()" in source.read_text(encoding="utf-8"), benchmark.name
 
 
 def test_a_benchmark_without_its_data_is_left_out(

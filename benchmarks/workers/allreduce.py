@@ -15,9 +15,10 @@ from typing import Any, cast
 
 import numpy as np
 
+from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import Vector
@@ -132,6 +133,11 @@ async def bare(vector: Vector, encrypted: bool, host: str, entry: str) -> None:
                 watch.emit(result)
 
 
+def state_digest(step: int) -> bytes:
+    """Stand in for the digest of the training state before `step`."""
+    return step.to_bytes(32, "big")
+
+
 class RoundWorkload:
     """A workload that computes nothing and takes one step per benchmark round."""
 
@@ -155,7 +161,7 @@ class RoundWorkload:
     async def apply(self, committed: CommittedStep) -> bytes:
         assert self.watch is not None
         self.watch.emit(committed.vector)
-        return committed.step.to_bytes(32, "big")
+        return state_digest(committed.step + 1)
 
     async def state(self) -> tuple[int, bytes]:
         raise AssertionError("unexpected state transfer")
@@ -165,8 +171,10 @@ class RoundWorkload:
 
 
 async def recorded(vector: Vector, options: Options, host: str, entry: str) -> None:
-    async with rendezvous(host, entry) as (node, _):
-        await Collective(node, node.identity, b"benchmark", RoundWorkload(vector), options).run(until_step=10**6)
+    async with rendezvous(host, entry) as (node, addresses):
+        roster = Roster(frozenset(address.peer_id for address in addresses))
+        collective = Collective(node, node.identity, b"benchmark", RoundWorkload(vector), options, policy=roster)
+        await collective.run(until_step=10**6, state_digest=state_digest(0))
 
 
 def gloo(vector: Vector, rank: int, peers: int, store: str) -> None:
@@ -192,7 +200,8 @@ def main() -> None:
     allocator.retain_freed_memory()
     if kind == "recorded":
         transport, codec, host, entry = rest
-        options = Options(min_members=int(peers), encrypted=transport == "tls", codec=cast(Any, codec))
+        upload_seconds = vector.nbytes / HOME_LINK_SPEED
+        options = Options(grace=upload_seconds, encrypted=transport == "tls", codec=cast(Any, codec))
         asyncio.run(recorded(vector, options, host, entry))
     else:
         transport, _, host, entry = rest

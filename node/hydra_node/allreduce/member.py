@@ -1,6 +1,6 @@
 """A swarm member as a sans-IO state machine: events and time in, actions out.
 
-    member = Member(Context(me, incarnation, swarm, keys, options))
+    member = Member(Context(me, incarnation, swarm, keys, options, policy))
     actions = member.handle(event, now)        # also call with Tick() at member.wake_at
 
 It routes each event to one of its parts. `Formation` finds or founds a swarm, `Replica` votes on entries and applies

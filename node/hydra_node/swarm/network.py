@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 from blake3 import blake3
 
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.errors import HydraError
@@ -186,6 +187,7 @@ class NetworkThread:
                 self._options,
                 on_commit=self._on_commit,
                 absent_are_gone=self._absent_are_gone.is_set,
+                policy=TRUSTED_PEERS,
             )
             check = SetupCheck(node, self._job.secret, setup, lambda: collective.view is not None)
             with check.serving():

@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.allreduce.options import CodecName, Options
@@ -57,7 +58,7 @@ async def peak(codec: CodecName, folder: Path) -> float:
             identity = Identity.load_or_create(folder / f"key{index}")
             entry = [nodes[0].address] if nodes else []
             nodes.append(await stack.enter_async_context(PeerNode.start(identity, "127.0.0.1", 0, entry)))
-            swarm.append(Collective(nodes[-1], identity, b"memory", Constant(vector), options))
+            swarm.append(Collective(nodes[-1], identity, b"memory", Constant(vector), options, policy=TRUSTED_PEERS))
         tracemalloc.start()
         try:
             await asyncio.gather(*(member.run(STEPS) for member in swarm))

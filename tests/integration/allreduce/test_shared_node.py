@@ -7,6 +7,7 @@ from typing import cast
 import numpy as np
 import pytest
 
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.allreduce.options import Options
@@ -49,7 +50,7 @@ async def test_node_can_rejoin_a_swarm_after_leaving() -> None:
     async with PeerNode.start(identity, "127.0.0.1") as node:
         for _ in range(2):
             work = Counting()
-            await Collective(node, identity, b"job", work, ALONE).run(3)
+            await Collective(node, identity, b"job", work, ALONE, policy=TRUSTED_PEERS).run(3)
             assert work.step == 3
 
 
@@ -57,7 +58,9 @@ async def test_swarm_ids_with_a_common_prefix_are_distinct() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node, asyncio.TaskGroup() as tasks:
         for name in (b"1", b"2"):
-            tasks.create_task(Collective(node, identity, 64 * b"x" + name, Counting(), ALONE).run(3))
+            tasks.create_task(
+                Collective(node, identity, 64 * b"x" + name, Counting(), ALONE, policy=TRUSTED_PEERS).run(3)
+            )
 
 
 @pytest.mark.parametrize("leaver", [0, 1])
@@ -84,5 +87,8 @@ async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeyp
         PeerNode.start(keys[1], "127.0.0.1", 0, [cast(PeerAddress, first.address)]) as second,
     ):
         pairs = zip((first, second), keys, strict=True)
-        members = [Collective(node, key, b"job", Leaving(), Options(min_members=2)) for node, key in pairs]
+        members = [
+            Collective(node, key, b"job", Leaving(), Options(min_members=2), policy=TRUSTED_PEERS)
+            for node, key in pairs
+        ]
         await asyncio.wait_for(asyncio.gather(*(member.run(10**6) for member in members)), 30)

@@ -11,6 +11,7 @@ from harness.fake_keys import FakeKeys
 from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Log
+from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, Ranges, StepRecord, View
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
@@ -44,8 +45,9 @@ class BatchConstraints(StepConstraints):
 class InvariantChecker:
     """Checks every contribution and commit in a simulation against the protocol's invariants."""
 
-    def __init__(self, schedule: Schedule, codec: Codec, fail: Callable[[str], None]) -> None:
+    def __init__(self, schedule: Schedule, policy: MembershipPolicy, codec: Codec, fail: Callable[[str], None]) -> None:
         self._schedule = schedule
+        self._policy = policy
         self._codec = codec
         bits = 8 * codec.size(BLOCK) // BLOCK
         self._tolerance = 1e-6 if bits == 32 else max(2**-6, 1.01 / (2 ** (bits - 1) - 1))  # at least one level
@@ -78,7 +80,7 @@ class InvariantChecker:
             self._fail(f"{name} applies a conflicting result for step {record.step}")
         view = View(record.view, record.members, record.incarnations)
         try:
-            commit_proof.check(committed.commit_proof, record, view, FakeKeys(name))
+            commit_proof.check(committed.commit_proof, record, view, FakeKeys(name), self._policy)
         except InvalidCommitProofError as error:
             self._fail(f"{name} applies step {record.step} without a valid commit proof: {error}")
         if seen is None:
@@ -92,9 +94,19 @@ class InvariantChecker:
         if self._heads.setdefault((log.view.epoch, log.height), log.head) != log.head:
             self._fail(f"{name} has a conflicting log at height {log.height}")
 
-    def _check_result(self, record: StepRecord, result: memoryview) -> None:
-        if any(factor != 1.0 for factor in record.clip_factors):
+    def _check_clipping(self, record: StepRecord) -> None:
+        contributions = zip(record.contributors, record.samples, record.clip_factors, strict=True)
+        factors = {peer: factor for peer, samples, factor in contributions if samples}
+        clipped = {peer for peer, factor in factors.items() if factor != 1.0}
+        oversized = {f"peer{index:02d}" for index in self._schedule.oversized} & factors.keys()
+        if clipped - oversized:
             self._fail(f"an honest contribution to step {record.step} was clipped")
+        has_honest_median = len(factors) > 2 * len(oversized)
+        if has_honest_median and oversized - clipped:
+            self._fail(f"an oversized contribution to step {record.step} was not clipped")
+
+    def _check_result(self, record: StepRecord, result: memoryview) -> None:
+        self._check_clipping(record)
         bad = {f"peer{index:02d}" for index in self._schedule.bad}
         if bad & set(record.contributors):
             self._fail(f"step {record.step} includes non-finite values")

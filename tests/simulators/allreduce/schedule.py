@@ -1,7 +1,9 @@
 """Seeded fault schedules for the simulator."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+from hydra_node.allreduce.options import CodecName
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +39,9 @@ class Partition:
 class Schedule:
     """All inputs of a simulation. Times are virtual seconds; rates are per-message probabilities.
 
-    With `has_roster`, the first view is fixed: it consists of all peers that are not `late`.
+    With `has_roster`, the swarm is that of a paid job, and its roster consists of all peers that are not `late`.
+    Without it, the peers trust each other, as in a `Swarm`. The gradients of `bad` peers are not finite, and those of
+    `oversized` peers must be clipped. `codec` and `grace` are the members' options, unless a test gives its own.
     """
 
     seed: int
@@ -52,11 +56,14 @@ class Schedule:
     pauses: tuple[Pause, ...] = ()
     partitions: tuple[Partition, ...] = ()
     bad: tuple[int, ...] = ()
-    has_roster: bool = False
+    oversized: tuple[int, ...] = ()
+    has_roster: bool = True
+    codec: CodecName = "fp32"
+    grace: float = 0.0
     limit: float = 120.0
 
     @classmethod
-    def draw(cls, seed: int, max_peers: int = 9) -> "Schedule":
+    def draw(cls, seed: int, max_peers: int = 9, *, has_roster: bool = True) -> "Schedule":
         """Generate a random schedule that keeps a majority alive and whose faults end after some seconds."""
         rng = random.Random(seed)
         peers = min(max_peers, rng.choice((3, 3, 4, 4, 5, 5, 6, 7, 9, 12, 16)))
@@ -86,7 +93,7 @@ class Schedule:
                     side = frozenset(rng.sample(every, rng.randint(1, peers - 1)))
                     rest = frozenset(every) - side
                     partitions += [Partition(side, rest, start, stop), Partition(rest, side, start, stop)]
-        return cls(
+        schedule = cls(
             seed=seed,
             peers=peers,
             steps=rng.randint(3, 6),
@@ -99,4 +106,10 @@ class Schedule:
             pauses=tuple(pauses),
             partitions=tuple(partitions),
             bad=(rng.choice(every),) if "bad" in kinds else (),
+            has_roster=has_roster,
         )
+        if not has_roster:
+            return schedule
+        codecs: tuple[CodecName, ...] = ("fp32", "fp32", "int8", "int4")
+        oversized = (rng.choice(every),) if rng.random() < 0.4 else ()
+        return replace(schedule, oversized=oversized, codec=rng.choice(codecs), grace=rng.uniform(0.5, 4))

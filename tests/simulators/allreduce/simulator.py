@@ -39,6 +39,7 @@ from tests.simulators.allreduce.schedule import Crash, Schedule
 SWARM = b"simulated swarm"
 NOTHING_SENT: msg.Message = msg.StateRequest()
 CHECKPOINT_STEPS = 5
+OVERSIZE = np.float32(100)
 
 
 class InvariantViolationError(AssertionError):
@@ -94,7 +95,7 @@ class Simulator:
         gone = sum(crash.restart_after is None for crash in schedule.crashes)
         # With two thirds of all peers, two genesis views can never both have a quorum.
         required = max(schedule.peers - gone, math.ceil(2 * (schedule.peers + schedule.late) / 3))
-        self.options = options or Options(min_members=required)
+        self.options = options or Options(min_members=required, codec=schedule.codec, grace=schedule.grace)
         self._codec = CODECS[self.options.codec]
         self.now = 0.0
         self.byzantine: set[str] = set()
@@ -107,10 +108,10 @@ class Simulator:
         self._order = itertools.count()
         self.incarnations = itertools.count(1000, 1000)
         self._disks: dict[str, bytes] = {}
-        self._invariants = InvariantChecker(schedule, self._codec, self._fail)
         self._crashes = {self._name(crash.peer): crash for crash in schedule.crashes}
         self._names = [self._name(index) for index in range(schedule.peers + schedule.late)]
         self.policy = Roster(frozenset(self._names[: schedule.peers])) if schedule.has_roster else TRUSTED_PEERS
+        self._invariants = InvariantChecker(schedule, self.policy, self._codec, self._fail)
         for index in range(schedule.peers):
             self._start(index)
         for index in range(schedule.peers, schedule.peers + schedule.late):
@@ -305,6 +306,8 @@ class Simulator:
         vector = gradient(machine.parameters, step, ranges)
         if machine.index in self.schedule.bad:
             vector[7] = np.nan
+        if machine.index in self.schedule.oversized:
+            vector *= OVERSIZE
         samples = sum(stop - start for start, stop in ranges)
         sent = measure(quantize(vector, self._codec, rounding_key(step, ranges)), len(vector))
         work = (machine.member.context.incarnation, step, machine.digest(), ranges)

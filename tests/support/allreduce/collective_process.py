@@ -14,6 +14,7 @@ from pathlib import Path
 
 import numpy as np
 
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
 from hydra_node.allreduce.options import Options
@@ -100,7 +101,9 @@ async def main() -> None:
         if int(steps) == 0:
             await asyncio.Event().wait()
         workload = LeastSquares(float(seconds))
-        collective = Collective(node, identity, b"integration", workload, Options(min_members=int(members)))
+        collective = Collective(
+            node, identity, b"integration", workload, Options(min_members=int(members)), policy=TRUSTED_PEERS
+        )
         await collective.run(int(steps))
         used = {"peak_mb": peak_mb(), "cpu": time.process_time()}
         emit(event="done", step=workload.step, digest=workload.digest().hex(), **used)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.allreduce.core.log import Entry
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
@@ -59,7 +60,7 @@ async def main(options: dict[str, Any]) -> None:
             members = Options(
                 min_members=options["members"], clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0
             )
-            await Collective(host.node, host.identity, swarm, workload, members).run(spec.steps)
+            await Collective(host.node, host.identity, swarm, workload, members, policy=TRUSTED_PEERS).run(spec.steps)
             parameters = hashlib.sha256(workload.training.parameters.tobytes()).hexdigest()
             sampler_state = workload.training.sampler_state
             report(

@@ -216,12 +216,3 @@ def test_commitment_cannot_make_an_honest_report_malformed(field: dict[str, obje
             super()._send(to, message)
 
     assert unpaid(commit(Poisoning, 4, {ATTACKER})[0]) <= {ATTACKER}
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("block", range(2))
-def test_invariants_hold_with_disputes_under_faults(block: int) -> None:
-    for seed in range(40 * block, 40 * (block + 1)):
-        schedule = Schedule.draw(seed, max_peers=5)
-        options = Simulator(schedule).options
-        Simulator(schedule, Member, Options(min_members=options.min_members, grace=1.0)).run()

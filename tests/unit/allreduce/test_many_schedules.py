@@ -1,6 +1,4 @@
-"""Thousands of fault schedules; `make verify` runs them beside the slow tests."""
-
-import os
+"""Thousands of fault schedules, most of them in the mode of a paid job."""
 
 import pytest
 
@@ -8,18 +6,27 @@ from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import run
 from tests.support.seeds import SEED
 
-SCHEDULES = int(os.environ.get("HYDRA_SCHEDULES", "18000"))
+pytestmark = [pytest.mark.stress, pytest.mark.usefixtures("infrequent_gc")]
+PAID_SCHEDULES = 16_000
+UNPAID_SCHEDULES = 4_000
 BLOCK = 100
-FIRST = 2000 + 100_000 * (SEED - 1)
+FIRST = BLOCK + 100_000 * (SEED - 1)
 """Earlier seeds are those of `test_simulator`."""
 
 
-@pytest.mark.stress
-@pytest.mark.timeout(7200)  # it runs at the lowest priority, and may wait for the slow tests to end
-@pytest.mark.usefixtures("infrequent_gc")
-@pytest.mark.parametrize("block", range(SCHEDULES // BLOCK))
-def test_invariants_hold_under_many_fault_schedules(block: int) -> None:
+def run_block(block: int, *, has_roster: bool) -> None:
     first = FIRST + BLOCK * block
     for seed in range(first, first + BLOCK):
         # Small swarms expose most bugs at half the cost of swarms of up to 16 members.
-        run(Schedule.draw(seed, max_peers=16 if seed % 5 == 0 else 5))
+        max_peers = 16 if seed % 5 == 0 else 5
+        run(Schedule.draw(seed, max_peers, has_roster=has_roster))
+
+
+@pytest.mark.parametrize("block", range(PAID_SCHEDULES // BLOCK))
+def test_invariants_hold_in_a_paid_job(block: int) -> None:
+    run_block(block, has_roster=True)
+
+
+@pytest.mark.parametrize("block", range(UNPAID_SCHEDULES // BLOCK))
+def test_invariants_hold_among_trusted_peers(block: int) -> None:
+    run_block(block, has_roster=False)

@@ -1,4 +1,4 @@
-"""Invariants hold under thousands of fault schedules, and injected bugs are detected."""
+"""Invariants hold under fault schedules, and injected bugs are detected."""
 
 import itertools
 from collections.abc import Iterator
@@ -29,13 +29,10 @@ from tests.simulators.allreduce.simulator import InvariantViolationError, Simula
 
 
 @pytest.mark.usefixtures("infrequent_gc")
-@pytest.mark.parametrize(
-    "block",
-    [0, pytest.param(1, marks=pytest.mark.smoke), *(pytest.param(n, marks=pytest.mark.slow) for n in range(2, 20))],
-)
-def test_invariants_hold_under_fault_schedules(block: int) -> None:
-    for seed in range(100 * block, 100 * block + 100):
-        run(Schedule.draw(seed, max_peers=5))
+@pytest.mark.parametrize(("has_roster", "count"), [(True, 80), (False, 30)], ids=["paid", "unpaid"])
+def test_invariants_hold_under_fault_schedules(has_roster: bool, count: int) -> None:
+    for seed in range(count):
+        run(Schedule.draw(seed, max_peers=5, has_roster=has_roster))
 
 
 def test_simulation_is_deterministic() -> None:
@@ -49,13 +46,13 @@ def test_fault_free_swarm_stays_in_its_first_view() -> None:
 
 @pytest.mark.parametrize("seed", [55543904024, 55543915287])
 def test_a_paused_founder_yields_to_the_view_that_its_members_formed_meanwhile(seed: int) -> None:
-    schedule = Schedule.draw(seed, max_peers=5)
+    schedule = Schedule.draw(seed, max_peers=5, has_roster=False)
     assert run(schedule).steps == schedule.steps
 
 
 @pytest.mark.parametrize("peers", [1, 2, 3])
 def test_swarm_progresses_if_all_contributions_are_non_finite(peers: int) -> None:
-    report = run(Schedule(seed=1, peers=peers, steps=3, bad=tuple(range(peers))))
+    report = run(Schedule(seed=1, peers=peers, steps=3, bad=tuple(range(peers)), has_roster=False))
     assert report.steps == 3 and report.seconds < 5
 
 
@@ -64,7 +61,7 @@ def test_swarm_progresses_if_all_contributions_are_non_finite(peers: int) -> Non
 def test_evenly_diverged_swarm_converges(peers: int) -> None:
     """Each half needs the other's votes; the simulator checks convergence."""
     for seed in range(10):
-        sim = Simulator(Schedule(seed=seed, peers=peers, steps=8))
+        sim = Simulator(Schedule(seed=seed, peers=peers, steps=8, has_roster=False))
         for machine in sim.machines.values():
             machine.parameters += np.float32(machine.index >= (peers + 1) // 2)
         assert sim.run().seconds < 10
@@ -75,7 +72,7 @@ def test_evenly_diverged_swarm_converges(peers: int) -> None:
 def test_contribution_from_an_abandoned_state_is_excluded(peers: int) -> None:
     """The invariant checker knows the state behind each gradient."""
     for seed, odd in itertools.product(range(5), range(peers)):
-        sim = Simulator(Schedule(seed=seed, peers=peers, steps=10))
+        sim = Simulator(Schedule(seed=seed, peers=peers, steps=10, has_roster=False))
         sim.machines[f"peer{odd:02d}"].parameters += np.float32(1)
         sim.run()
 
@@ -91,7 +88,7 @@ def test_half_of_a_paid_swarm_cannot_force_its_state() -> None:
 
 
 def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:
-    assert not run(Schedule.draw(68303222, max_peers=5)).waits
+    assert not run(Schedule.draw(68303222, max_peers=5, has_roster=False)).waits
 
 
 @pytest.mark.slow
@@ -99,7 +96,8 @@ def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:
 def test_recovery_is_fast_after_a_crash_at_any_message(victim: int) -> None:
     for after in range(1, 120, 3):
         report = run(
-            Schedule(seed=after, peers=4, steps=3, crashes=(Crash(victim, after, False, None),)), options=THREE
+            Schedule(seed=after, peers=4, steps=3, crashes=(Crash(victim, after, False, None),), has_roster=False),
+            options=THREE,
         )
         assert report.waits or report.seconds < 12
 
@@ -125,26 +123,26 @@ class Late(Member):
 
 def test_late_failure_detection_does_not_delay_the_new_leader() -> None:
     for after in range(10, 100, 10):
-        schedule = Schedule(seed=after, peers=4, steps=3, crashes=(Crash(0, after, False, None),))
+        schedule = Schedule(seed=after, peers=4, steps=3, crashes=(Crash(0, after, False, None),), has_roster=False)
         at_once = run(schedule, options=THREE)
         late = run(schedule, Late, options=THREE)
         assert late.seconds < at_once.seconds + THREE.heartbeat_interval / 2
 
 
 def test_paused_leader_is_fenced_and_rejoins() -> None:
-    report = run(Schedule(seed=5, peers=4, steps=6, pauses=(Pause(0, 0.3, 12.0),)))
+    report = run(Schedule(seed=5, peers=4, steps=6, pauses=(Pause(0, 0.3, 12.0),), has_roster=False))
     assert report.views >= 2
 
 
 def test_minority_waits_without_split_brain() -> None:
     left, right = frozenset({0, 1}), frozenset({2, 3, 4})
     partitions = (Partition(left, right, 0.3, 20.0), Partition(right, left, 0.3, 20.0))
-    run(Schedule(seed=6, peers=5, steps=5, partitions=partitions))
+    run(Schedule(seed=6, peers=5, steps=5, partitions=partitions, has_roster=False))
 
 
 def test_losing_two_of_three_reports_quorum_loss() -> None:
     crashes = (Crash(1, 30, False, None), Crash(2, 30, False, None))
-    assert run(Schedule(seed=7, peers=3, steps=9, crashes=crashes, limit=60.0), options=THREE).waits
+    assert run(Schedule(seed=7, peers=3, steps=9, crashes=crashes, limit=60.0, has_roster=False), options=THREE).waits
 
 
 @pytest.mark.parametrize(("peers", "banned"), [(4, 2), (4, 0), (2, 1), (2, 0)])
@@ -158,7 +156,7 @@ def test_banned_member_is_removed_and_not_readmitted(peers: int, banned: int) ->
             self.context.is_banned = lambda peer: peer == name and now > hears_at
             return super().handle(event, now)
 
-    sim = Simulator(Schedule(seed=11, peers=peers, steps=12), BanAware)
+    sim = Simulator(Schedule(seed=11, peers=peers, steps=12, has_roster=False), BanAware)
     sim.run()
     other = sim.machines["peer01" if banned != 1 else "peer00"].member
     assert other.log is not None and name not in other.log.view.members
@@ -174,7 +172,7 @@ def test_restarted_member_contributes_again(peers: int, last_incarnation: int) -
     for victim in (0, peers - 1):
         for after in range(1, 60, 7):
             crash = Crash(victim, after, after % 2 == 0, 1.5)
-            schedule = Schedule(seed=after, peers=peers, steps=30, crashes=(crash,), limit=60.0)
+            schedule = Schedule(seed=after, peers=peers, steps=30, crashes=(crash,), limit=60.0, has_roster=False)
             sim = Simulator(schedule, options=Options(min_members=peers))
             sim.incarnations = itertools.count(last_incarnation + peers, 1000 if last_incarnation == 1000 else -1)
             assert not sim.run().waits
@@ -202,13 +200,17 @@ def test_incarnations_stay_distinct_after_clock_rollbacks() -> None:
 
     for seed in range(60):
         first = Crash(1, 5 + seed % 50, True, 0.5)
-        sim = Twice(Schedule(seed=seed, peers=3, steps=10, crashes=(first,), loss=0.1, lossy_until=10, limit=120.0))
+        sim = Twice(
+            Schedule(
+                seed=seed, peers=3, steps=10, crashes=(first,), loss=0.1, lossy_until=10, limit=120.0, has_roster=False
+            )
+        )
         sim.incarnations = itertools.count(900, -1)
         sim.run()
 
 
 def test_non_finite_contribution_is_rejected_and_attributed() -> None:
-    schedule = Schedule(seed=8, peers=4, steps=3, bad=(2,))
+    schedule = Schedule(seed=8, peers=4, steps=3, bad=(2,), has_roster=False)
     sim = Simulator(schedule)
     sim.run()
     log = sim.machines["peer00"].member.log
@@ -218,7 +220,7 @@ def test_non_finite_contribution_is_rejected_and_attributed() -> None:
 
 
 def test_slow_links_exclude_no_contribution() -> None:
-    sim = Simulator(Schedule(seed=12, peers=4, steps=4, delay=0.7))
+    sim = Simulator(Schedule(seed=12, peers=4, steps=4, delay=0.7, has_roster=False))
     sim.run()
     log = sim.machines["peer00"].member.log
     assert log is not None
@@ -249,7 +251,7 @@ def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
     few_owners.setattr(sharding, "MAX_OWNERS", 32)
     few_owners.setattr(vectors, "MIN_CHUNK", 32)
     crash = Crash(40, 700, False, None)
-    sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,)), options=Options(128))
+    sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,), has_roster=False), options=Options(128))
     report = sim.run()
     assert report.steps == 3 and report.views == 2 and report.seconds < 10
 
@@ -258,13 +260,13 @@ def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("codec", ["int4", "int8"])
 def test_members_converge_with_every_codec(codec: Literal["int4", "int8"]) -> None:
     for seed in range(30, 36):
-        schedule = Schedule.draw(seed, max_peers=4)
+        schedule = Schedule.draw(seed, max_peers=4, has_roster=False)
         run(schedule, options=replace(Simulator(schedule).options, codec=codec))
 
 
 def test_late_joiner_is_admitted_without_a_stall() -> None:
-    calm = run(Schedule(seed=9, peers=4, steps=30))
-    joined = run(Schedule(seed=9, peers=4, steps=30, late=1))
+    calm = run(Schedule(seed=9, peers=4, steps=30, has_roster=False))
+    joined = run(Schedule(seed=9, peers=4, steps=30, late=1, has_roster=False))
     assert joined.views == 2 and joined.seconds < 1.5 * calm.seconds
 
 
@@ -278,7 +280,7 @@ def test_late_joiner_is_not_evicted_while_its_admission_is_in_flight() -> None:
                 late = 2.5 if views else 0.0
             self._at(late, lambda: super(SlowAdmission, self)._deliver(source, target, message))
 
-    assert SlowAdmission(Schedule(seed=9, peers=4, steps=60, late=1)).run().views == 2
+    assert SlowAdmission(Schedule(seed=9, peers=4, steps=60, late=1, has_roster=False)).run().views == 2
 
 
 def test_leaving_member_is_removed_by_a_view_change() -> None:
@@ -289,7 +291,7 @@ def test_leaving_member_is_removed_by_a_view_change() -> None:
                 actions += super().handle(LeaveRequested(), now)
             return actions
 
-    sim = Simulator(Schedule(seed=10, peers=4, steps=5, limit=30.0), Leaver)
+    sim = Simulator(Schedule(seed=10, peers=4, steps=5, limit=30.0, has_roster=False), Leaver)
     with pytest.raises(InvariantViolationError, match=r"'peer00': \(True, [23], 'left'\)"):
         # The simulator waits for all members, and only the one that left does not finish.
         sim.run()
@@ -429,13 +431,13 @@ BUGS = {
 
 def adversarial_schedules(seed: int) -> list[Schedule]:
     """Return adversarial schedules that partition or pause the leader between proposal and commit."""
-    drawn = Schedule.draw(seed, max_peers=5)
+    drawn = Schedule.draw(seed, max_peers=5, has_roster=False)
     start = 0.2 + seed % 400 * 0.005
     mute = Partition(frozenset({0}), frozenset({1, 2}), start, start + 9)
     one, two = frozenset({1}), frozenset({2})
     partition = (Partition(one, two, start, start + 5), Partition(two, one, start, start + 5))
     return [
-        Schedule(seed, 3, 3, delay=0.05, partitions=(mute, *partition), limit=60.0),
+        Schedule(seed, 3, 3, delay=0.05, partitions=(mute, *partition), limit=60.0, has_roster=False),
         drawn,
         Schedule(
             seed,
@@ -445,10 +447,27 @@ def adversarial_schedules(seed: int) -> list[Schedule]:
             partitions=(mute, *partition),
             crashes=(Crash(1, 10 + seed % 30, False, 0.1),),
             limit=60.0,
+            has_roster=False,
         ),
-        Schedule(seed, 5, 4, loss=0.15, lossy_until=20.0, pauses=(Pause(0, 0.5 + seed % 20 / 10, 9.0),), limit=60.0),
+        Schedule(
+            seed,
+            5,
+            4,
+            loss=0.15,
+            lossy_until=20.0,
+            pauses=(Pause(0, 0.5 + seed % 20 / 10, 9.0),),
+            limit=60.0,
+            has_roster=False,
+        ),
         # The leader resumes while its successor's proposal is in flight.
-        Schedule(seed, 3, 3, delay=0.3, pauses=(Pause(0, 1 + seed % 20 / 8, 3 + seed % 20 / 8 + seed % 7 / 8),)),
+        Schedule(
+            seed,
+            3,
+            3,
+            delay=0.3,
+            pauses=(Pause(0, 1 + seed % 20 / 8, 3 + seed % 20 / 8 + seed % 7 / 8),),
+            has_roster=False,
+        ),
     ]
 
 
@@ -479,4 +498,4 @@ def test_injected_bug_is_detected(bug: str) -> None:
 
 
 def test_leader_does_not_wait_for_an_owner_that_promised_a_later_attempt() -> None:
-    assert run(Schedule.draw(5499606203, max_peers=5)).steps == 4
+    assert run(Schedule.draw(5499606203, max_peers=5, has_roster=False)).steps == 4

@@ -31,7 +31,7 @@ class Validated(Simulator):
         def create(context: Context) -> Member:
             return (member_class if context.me == attacker else Member)(context)
 
-        super().__init__(dataclasses.replace(schedule, has_roster=True), create, options)
+        super().__init__(schedule, create, options)
         self.byzantine.add(attacker)
         self.records: dict[int, StepRecord] = {}
 

@@ -9,7 +9,7 @@ from hydra_node.allreduce.core.flow_control import FlowControl
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.messages import Message
-from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
+from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import Commitment, Ranges
 from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.core.upload import Upload
@@ -45,8 +45,8 @@ class Context:
     swarm: bytes
     keys: SigningKeys
     options: Options
+    policy: MembershipPolicy
     until: int | None = None  # the number of steps to run
-    policy: MembershipPolicy = TRUSTED_PEERS
     is_banned: Callable[[str], bool] = lambda peer: False
     may_start: Callable[[int], bool] = lambda step: True
     absent_are_gone: Callable[[], bool] = lambda: False

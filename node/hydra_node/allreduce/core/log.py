@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import SigningKeys
-from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
+from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import from_bytes, vector_digest
@@ -64,7 +64,7 @@ class Log:
         keys: SigningKeys,
         history_bytes: int,
         first: Entry,
-        policy: MembershipPolicy = TRUSTED_PEERS,
+        policy: MembershipPolicy,
     ) -> None:
         self._swarm = swarm
         self._keys = keys
@@ -205,7 +205,7 @@ class Log:
         keys: SigningKeys,
         history_bytes: int,
         proof: Sequence[Entry],
-        policy: MembershipPolicy = TRUSTED_PEERS,
+        policy: MembershipPolicy,
     ) -> "Log":
         """Rebuild a log from a snapshot's proof; raise InvalidRecordError or InvalidCommitProofError."""
         if not proof:

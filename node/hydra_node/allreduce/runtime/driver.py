@@ -1,6 +1,6 @@
 """The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
 
-collective = Collective(node, identity, swarm_id, workload, Options(min_members=3))
+collective = Collective(node, identity, swarm_id, workload, Options(min_members=3), policy=TRUSTED_PEERS)
 await collective.run(until_step=1000, eject=is_banned)
 """
 
@@ -25,7 +25,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import MemberRole, ResultPosition, Sum
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.policy import TRUSTED_PEERS, MembershipPolicy
+from hydra_node.allreduce.core.policy import MembershipPolicy
 from hydra_node.allreduce.core.record import View
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
@@ -169,7 +169,7 @@ class Collective:
         workload: Training callbacks, at the state before the first step.
         options: Limits and timeouts; defaults to `Options()`.
         on_commit: Called after each step is applied. Must not block.
-        policy: A `Roster` if the members do not trust each other. Identical on all members.
+        policy: A `Roster` if the members do not trust each other, and else `TRUSTED_PEERS`. Identical on all members.
         may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
             and does everything else as usual. Polled at least once per heartbeat; must not block.
         absent_are_gone: Returns whether quorum recovery may proceed without the members that are absent.
@@ -186,7 +186,7 @@ class Collective:
         options: Options | None = None,
         *,
         on_commit: OnCommit | None = None,
-        policy: MembershipPolicy = TRUSTED_PEERS,
+        policy: MembershipPolicy,
         may_start: Callable[[int], bool] = lambda step: True,
         absent_are_gone: Callable[[], bool] = lambda: False,
         uploads: UploadScheduler | None = None,

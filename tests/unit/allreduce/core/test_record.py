@@ -9,6 +9,7 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry, Log
+from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Record, StepRecord, View, ViewRecord
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import raw, vector_digest
@@ -34,7 +35,7 @@ def first(members: tuple[str, ...] = NAMES[:3]) -> Entry:
 
 
 def new_log() -> Log:
-    return Log(SWARM, KEYS, 10**6, first())
+    return Log(SWARM, KEYS, 10**6, first(), TRUSTED_PEERS)
 
 
 def step(log: Log, **changes: object) -> tuple[StepRecord, memoryview]:
@@ -93,7 +94,7 @@ def test_votes_from_different_attempts_do_not_combine() -> None:
 def test_genesis_requires_all_signatures() -> None:
     record = first().record
     with pytest.raises(InvalidCommitProofError):
-        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, NAMES[:2])))
+        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, NAMES[:2])), TRUSTED_PEERS)
 
 
 def test_genesis_with_forged_signatures_is_rejected() -> None:
@@ -101,9 +102,9 @@ def test_genesis_with_forged_signatures_is_rejected() -> None:
     for forged in (dict.fromkeys(proof.votes, bytes(64)), {**proof.votes, NAMES[2]: proof.votes[NAMES[1]]}):
         entry = Entry(record, msgspec.structs.replace(proof, votes=forged))
         with pytest.raises(InvalidCommitProofError):
-            Log(SWARM, KEYS, 10**6, entry)
+            Log(SWARM, KEYS, 10**6, entry, TRUSTED_PEERS)
         with pytest.raises(InvalidCommitProofError):
-            Log.from_proof(SWARM, KEYS, 10**6, [entry])
+            Log.from_proof(SWARM, KEYS, 10**6, [entry], TRUSTED_PEERS)
 
 
 @pytest.mark.parametrize(
@@ -112,7 +113,7 @@ def test_genesis_with_forged_signatures_is_rejected() -> None:
 def test_malformed_genesis_is_rejected(view: View) -> None:
     record = msgspec.structs.replace(first().record, next=view)
     with pytest.raises(InvalidRecordError):
-        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, tuple(set(view.members)))))
+        Log(SWARM, KEYS, 10**6, Entry(record, prove(record, tuple(set(view.members)))), TRUSTED_PEERS)
 
 
 def test_malformed_view_change_is_rejected() -> None:
@@ -155,16 +156,16 @@ def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     commit_point = log.commit_point(2)
     assert commit_point is not None
     proof = log.proof(commit_point)
-    other = Log.from_proof(SWARM, KEYS, 10**6, proof)
+    other = Log.from_proof(SWARM, KEYS, 10**6, proof, TRUSTED_PEERS)
     assert (other.height, other.head, other.step, other.view) == (log.height, log.head, log.step, view)
     entry = grow(log)
     other.append(entry)
     with pytest.raises(InvalidRecordError):
-        Log.from_proof(SWARM, KEYS, 10**6, [proof[0], proof[2]])
+        Log.from_proof(SWARM, KEYS, 10**6, [proof[0], proof[2]], TRUSTED_PEERS)
 
 
 def test_history_is_bounded_and_reports_compaction() -> None:
-    log = Log(SWARM, KEYS, 100, first())
+    log = Log(SWARM, KEYS, 100, first(), TRUSTED_PEERS)
     for _ in range(20):
         grow(log)
     assert log.since(1, 10**6) is None

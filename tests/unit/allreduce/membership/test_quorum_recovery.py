@@ -24,7 +24,9 @@ def views(sim: Simulator) -> set[tuple[int, int]]:
 @pytest.mark.parametrize(("peers", "victims"), [(3, (0, 2)), (3, (1, 2)), (5, (0, 1, 3)), (4, (0, 1, 2))])
 def test_survivor_restores_the_restarted_majority(peers: int, victims: tuple[int, ...]) -> None:
     for seed in range(6):
-        sim = SimultaneousCrashes(Schedule(seed, peers, 60), Options(min_members=peers), victims, restart_after=2.0)
+        sim = SimultaneousCrashes(
+            Schedule(seed, peers, 60, has_roster=False), Options(min_members=peers), victims, restart_after=2.0
+        )
         report = sim.run()
         assert not report.waits and report.steps == 60
         assert views(sim) == {(1, peers)}
@@ -41,7 +43,11 @@ class Checkpointing(SimultaneousCrashes):
 def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
     for seed in range(6):
         sim = Checkpointing(
-            Schedule(seed, peers, 60), Options(min_members=peers), tuple(range(peers)), restart_after=2.0, at=7.0
+            Schedule(seed, peers, 60, has_roster=False),
+            Options(min_members=peers),
+            tuple(range(peers)),
+            restart_after=2.0,
+            at=7.0,
         )
         assert sim.run().steps == 60
         assert views(sim) == {(1, peers)}
@@ -52,7 +58,9 @@ def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
 
 
 def test_recovery_waits_for_a_member_that_may_be_ahead() -> None:
-    sim = Checkpointing(Schedule(1, 3, 60, limit=60.0), Options(min_members=3), (0, 1), restart_after=2.0, at=7.0)
+    sim = Checkpointing(
+        Schedule(1, 3, 60, limit=60.0, has_roster=False), Options(min_members=3), (0, 1), restart_after=2.0, at=7.0
+    )
     sim._at(7.1, lambda: sim._crash(2, Crash(2, 0, silent=False, restart_after=None)))
     report = sim.run()
     assert report.waits and views(sim) == {(0, 3)}
@@ -79,7 +87,7 @@ def test_sole_member_crashes_before_admitting_the_second() -> None:
             super()._transmit(source, action)
 
     for seed in range(40):
-        sim = Founded(Schedule(seed=seed, peers=1, steps=40, late=1))
+        sim = Founded(Schedule(seed=seed, peers=1, steps=40, late=1, has_roster=False))
         assert sim.run().steps == 40
         assert views(sim) <= {(0, 2), (1, 1), (1, 2)}
 
@@ -95,7 +103,8 @@ def test_swarm_survives_crash_waves(seed: int) -> None:
     rng = random.Random(seed)
     peers, loss = rng.choice((1, 2, 3, 4)), rng.choice((0.0, 0.1))
     sim = CheckpointingWaves(
-        Schedule(seed, peers, 60, limit=400.0, loss=loss, lossy_until=50.0), Options(min_members=peers)
+        Schedule(seed, peers, 60, limit=400.0, loss=loss, lossy_until=50.0, has_roster=False),
+        Options(min_members=peers),
     )
     sim.incarnations = itertools.count(100 * MINUTE, MINUTE)
     report = sim.run()
@@ -144,7 +153,7 @@ def test_member_of_a_pair_restarts_one_step_ahead() -> None:
             return event
 
     for seed in range(6):
-        sim = Ahead(Schedule(seed, 2, 60), Options(min_members=2))
+        sim = Ahead(Schedule(seed, 2, 60, has_roster=False), Options(min_members=2))
         report = sim.run()
         assert sim.heals_at and report.steps == 60 and not report.waits
 
@@ -164,7 +173,7 @@ def test_late_restart_does_not_start_a_competing_epoch() -> None:
 
     first, others = frozenset({0}), frozenset({1, 2, 3})
     partitions = Partition(first, others, 18.0, 26.0), Partition(others, first, 18.0, 26.0)
-    sim = Early(Schedule(1, 1, 200, late=3, partitions=partitions), Options())
+    sim = Early(Schedule(1, 1, 200, late=3, partitions=partitions, has_roster=False), Options())
     sim._at(0.04, sim._save)
     sim._at(8.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=False, restart_after=10.0)))
     report = sim.run()

@@ -20,7 +20,7 @@ from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from tests.simulators.allreduce.schedule import Crash, Schedule
-from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator, run
+from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator
 from tests.support.allreduce.simultaneous_crashes import SimultaneousCrashes
 
 PAID = Options(grace=1.0, failure_timeout=2.0)
@@ -36,18 +36,12 @@ def roles(sim: Simulator) -> list[MemberRole]:
     return [machine.member.role for machine in sim.machines.values() if machine.alive]
 
 
-@pytest.mark.usefixtures("infrequent_gc")
-def test_invariants_hold_under_fault_schedules() -> None:
-    for seed in range(40):
-        run(dataclasses.replace(Schedule.draw(seed, max_peers=5), has_roster=True))
-
-
 @pytest.mark.parametrize("from_checkpoint", [False, True])
 @pytest.mark.parametrize("history_bytes", [0, 2**20], ids=["snapshot", "log"])
 @pytest.mark.parametrize(("peers", "victim"), [(2, 0), (2, 1), (3, 0)])
 def test_a_restarted_member_rejoins(peers: int, victim: int, history_bytes: int, from_checkpoint: bool) -> None:
     options = dataclasses.replace(PAID, history_bytes=history_bytes)
-    sim = SimultaneousCrashes(Schedule(1, peers, 30, has_roster=True), options, (victim,), restart_after=1.0, at=2.0)
+    sim = SimultaneousCrashes(Schedule(1, peers, 30), options, (victim,), restart_after=1.0, at=2.0)
     sim.uses_checkpoints = from_checkpoint
     assert sim.run().steps == 30
     assert roles(sim) == [MemberRole.MEMBER] * peers
@@ -55,7 +49,7 @@ def test_a_restarted_member_rejoins(peers: int, victim: int, history_bytes: int,
 
 
 def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
-    sim = SimultaneousCrashes(Schedule(1, 1, 60, late=2, has_roster=True), PAID, (0,), restart_after=1.0, at=6.0)
+    sim = SimultaneousCrashes(Schedule(1, 1, 60, late=2), PAID, (0,), restart_after=1.0, at=6.0)
     assert sim.run().steps == 60
     assert log_of(sim).genesis == log_of(sim, "peer01").genesis
 
@@ -86,7 +80,7 @@ def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> N
             actions = super().handle(event, now)
             return [a for a in actions if self.context.me != defector or isinstance(getattr(a, "message", 0), sent)]
 
-    sim = Simulator(Schedule(seed=1, peers=3, steps=2, has_roster=True, limit=200.0), Defects, PAID)
+    sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), Defects, PAID)
     sim.byzantine.add(defector)
     assert sim.run().steps == 2
     assert len(log_of(sim, "peer01").lineage[0].record.next.members) == 3
@@ -108,20 +102,20 @@ def test_a_peer_without_a_state_takes_a_snapshot(peers: int) -> None:
             if self.now:
                 machine.restore_failed, machine.member.context.synced = True, False
 
-    sim = LosesItsState(Schedule(1, peers, 30, has_roster=True), PAID, (1,), restart_after=1.0)
+    sim = LosesItsState(Schedule(1, peers, 30), PAID, (1,), restart_after=1.0)
     assert sim.run().steps == 30
     assert roles(sim) == [MemberRole.MEMBER] * peers
 
 
 def test_survivors_of_a_lost_quorum_wait() -> None:
-    sim = SimultaneousCrashes(Schedule(1, 4, 90, has_roster=True, limit=60.0), PAID, (0, 1), restart_after=1.0)
+    sim = SimultaneousCrashes(Schedule(1, 4, 90, limit=60.0), PAID, (0, 1), restart_after=1.0)
     assert sim.run().waits
     assert MemberRole.MEMBER not in roles(sim) and log_of(sim, "peer02").view.epoch == 0
 
 
 @pytest.mark.parametrize("peers", [1, 2, 3])
 def test_members_that_all_restart_from_checkpoints_wait(peers: int) -> None:
-    schedule = Schedule(1, peers, 90, has_roster=True, limit=60.0)
+    schedule = Schedule(1, peers, 90, limit=60.0)
     sim = SimultaneousCrashes(schedule, PAID, tuple(range(peers)), restart_after=1.0, at=3.0)
     sim.uses_checkpoints = True
     assert sim.run().waits
@@ -152,7 +146,7 @@ class Paused(Simulator):
 
 @pytest.mark.parametrize("delays", [(0, 1, 1, 1), (1, 0, 0, 0), (0, 0, 0, 1), (0, 0.3, 0.6, 1)], ids=str)
 def test_a_long_pause_costs_nobody_its_place_or_its_work(delays: tuple[float, ...]) -> None:
-    sim = Paused(Schedule(1, 4, 5, has_roster=True), [60.2 + delay for delay in delays])
+    sim = Paused(Schedule(1, 4, 5), [60.2 + delay for delay in delays])
     during: list[MemberRole] = []
     sim._at(59.0, lambda: during.extend(roles(sim)))
     report = sim.run()
@@ -161,7 +155,7 @@ def test_a_long_pause_costs_nobody_its_place_or_its_work(delays: tuple[float, ..
 
 
 def test_views_change_during_a_pause() -> None:
-    sim = Paused(Schedule(1, 3, 5, late=1, has_roster=True), [30.0] * 4)
+    sim = Paused(Schedule(1, 3, 5, late=1), [30.0] * 4)
     sim._at(10.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=True, restart_after=5.0)))
     during: list[MemberRole] = []
     sim._at(29.0, lambda: during.extend(roles(sim)))
@@ -170,11 +164,11 @@ def test_views_change_during_a_pause() -> None:
 
 
 def test_a_paused_member_applies_the_steps_of_others() -> None:
-    assert Paused(Schedule(1, 3, 5, has_roster=True), [0.0, 0.0, float("inf")]).run().steps == 5
+    assert Paused(Schedule(1, 3, 5), [0.0, 0.0, float("inf")]).run().steps == 5
 
 
 def test_a_leader_cannot_run_ahead_of_a_paused_majority() -> None:
-    sim = Paused(Schedule(1, 3, 5, has_roster=True, limit=40.0), [0.0, float("inf"), float("inf")])
+    sim = Paused(Schedule(1, 3, 5, limit=40.0), [0.0, float("inf"), float("inf")])
     with pytest.raises(InvariantViolationError, match="no progress"):
         sim.run()
     assert max(sim.records) == Paused.STEP - 1

@@ -33,7 +33,7 @@ class Watched(Simulator):
 
 @pytest.mark.slow
 def test_lagging_member_receives_each_entry_at_most_twice() -> None:
-    sim = Watched(Schedule(seed=21, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),)))
+    sim = Watched(Schedule(seed=21, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),), has_roster=False))
     report = sim.run()
     log = sim.machines["peer00"].member.log
     assert log is not None and report.views == 3
@@ -59,7 +59,9 @@ NO_HISTORY = Options(min_members=4, history_bytes=0)
 
 
 def test_snapshot_is_sent_once_while_training_continues() -> None:
-    sim = SlowState(Schedule(seed=3, peers=4, steps=80, crashes=(Crash(2, 150, False, 2.0),)), options=NO_HISTORY)
+    sim = SlowState(
+        Schedule(seed=3, peers=4, steps=80, crashes=(Crash(2, 150, False, 2.0),), has_roster=False), options=NO_HISTORY
+    )
     assert sim.run().views == 3
     assert sim.states == 1
 
@@ -68,7 +70,7 @@ def test_snapshot_is_sent_once_while_training_continues() -> None:
 @pytest.mark.parametrize("odd", [0, 2])
 def test_diverged_member_resyncs_while_training_continues(odd: int) -> None:
     """Covers the leader and a follower; the simulator checks convergence."""
-    sim = SlowState(Schedule(seed=3, peers=4, steps=80), options=NO_HISTORY)
+    sim = SlowState(Schedule(seed=3, peers=4, steps=80, has_roster=False), options=NO_HISTORY)
     sim.machines[f"peer{odd:02d}"].parameters += np.float32(1)
     sim.run()
     assert sim.states <= 2
@@ -83,7 +85,7 @@ def test_learner_is_admitted_after_a_disconnect_from_the_leader() -> None:
             if target == "peer04" and isinstance(message, msg.Committed):
                 self._notify(target, ev.PeerDown("peer00"))
 
-    assert Broken(Schedule(seed=9, peers=4, steps=60, late=1)).run().views == 2
+    assert Broken(Schedule(seed=9, peers=4, steps=60, late=1, has_roster=False)).run().views == 2
 
 
 @pytest.mark.slow
@@ -97,7 +99,9 @@ def test_new_member_does_not_suspect_peers_for_earlier_silence() -> None:
             return actions
 
     for seed in range(5):
-        Simulator(Schedule(seed=seed, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),)), Recording).run()
+        Simulator(
+            Schedule(seed=seed, peers=4, steps=120, crashes=(Crash(2, 150, False, 15.0),), has_roster=False), Recording
+        ).run()
     together = [record for record in records if len(record.members) == 4 and record.view > 0]
     assert together
     assert all(set(record.contributors) == set(record.members) for record in together)
@@ -113,7 +117,7 @@ def test_concurrent_learners_do_not_wait_for_each_other() -> None:
             super()._start(index)
 
     for seed in range(30):
-        assert Founded(Schedule(seed=seed, peers=1, steps=100, late=2, limit=60.0)).run().steps == 100
+        assert Founded(Schedule(seed=seed, peers=1, steps=100, late=2, limit=60.0, has_roster=False)).run().steps == 100
 
 
 @pytest.mark.slow
@@ -129,6 +133,8 @@ def test_slow_donor_is_not_distrusted_for_a_late_chunk() -> None:
                 late, self.slow = self.slow, 0.0
             self._at(late, lambda: super(Late, self)._deliver(source, target, message))
 
-    sim = Late(Schedule(seed=3, peers=4, steps=200, crashes=(Crash(2, 150, False, 2.0),)), options=NO_HISTORY)
+    sim = Late(
+        Schedule(seed=3, peers=4, steps=200, crashes=(Crash(2, 150, False, 2.0),), has_roster=False), options=NO_HISTORY
+    )
     sim.run()
     assert not any(machine.member.replica.transfer.distrusted for machine in sim.machines.values())

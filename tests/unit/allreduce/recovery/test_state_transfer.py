@@ -42,7 +42,9 @@ class LongSteps(Simulator):
 
 def returning(kind: type[LongSteps] = LongSteps, grace: float = 0.0) -> LongSteps:
     """Restart one member after the entries it needs were compacted."""
-    schedule = Schedule(seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0)
+    schedule = Schedule(
+        seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0, has_roster=False
+    )
     sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0, grace=grace))
     sim.run()
     return sim
@@ -133,7 +135,7 @@ def run_until(sim: Simulator, step: int) -> None:
 
 def test_new_request_does_not_evict_a_snapshot_in_use() -> None:
     """One learner is still downloading the previous step's snapshot when another arrives."""
-    sim = Simulator(Schedule(seed=1, peers=3, steps=10**6, late=2), options=Options(min_members=3))
+    sim = Simulator(Schedule(seed=1, peers=3, steps=10**6, late=2, has_roster=False), options=Options(min_members=3))
     giver = sim.machines["peer00"].member
     outgoing: list[ev.Send] = []
 
