@@ -87,6 +87,7 @@ class Topic(StrEnum):
     SENSITIVE_TO_ROUNDING = auto()
     SHORT_DURATION = auto()
     SHORT_WINDOW = auto()
+    STAKE_TOO_HIGH = auto()
     SUBMISSIONS_ERASED = auto()
     TEST_SET = auto()
     UNUSUAL_SCALE = auto()

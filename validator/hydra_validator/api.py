@@ -21,6 +21,7 @@ def run(
     *,
     stake: Amount = "",
     appeal_budget: Amount = "",
+    max_bond: Amount = "",
     hourly_fee: Amount = "",
     storage_fee: Amount = "",
     annual_return: float = 5.0,
@@ -35,6 +36,7 @@ def run(
         client: Has the validator's wallet, and receives its events.
         stake: Top up the validator stake to this amount first.
         appeal_budget: The most to lose on appeals in 30 days. Default: half of the stake, and one appeal.
+        max_bond: The most to risk for one accusation. Jobs that ask more are declined. Default: a quarter of the stake.
         hourly_fee: The lowest pay for an hour of computation. Default: 0.1 tokens.
         storage_fee: The lowest pay for a GB and 30 days. Default: 0.02 tokens.
         annual_return: The lowest yearly return on allocated stake, in percent.
@@ -52,7 +54,7 @@ def run(
     def wei(amount: Amount) -> int | None:
         return None if amount == "" else chain.currency.parse(str(amount))
 
-    policy = Policy(chain.currency, wei(hourly_fee), annual_return, wei(appeal_budget), wei(storage_fee))
+    policy = Policy(chain.currency, wei(hourly_fee), annual_return, wei(appeal_budget), wei(storage_fee), wei(max_bond))
     if ray:
         pieces.connect(ray)
     total = confirm_stake(session, chain, Role.VALIDATOR, stake)

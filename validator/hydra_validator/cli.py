@@ -54,6 +54,9 @@ def run(
     appeal_budget: Annotated[
         str, typer.Option(help="Most to lose on appeals in 30 days. Default: half the stake and one appeal.")
     ] = "",
+    max_bond: Annotated[
+        str, typer.Option(help="Most to risk on one accusation. Default: a quarter of the stake.")
+    ] = "",
     hourly_fee: Annotated[str, typer.Option(help="Lowest pay per hour of computation. Default: 0.1 tokens.")] = "",
     storage_fee: Annotated[str, typer.Option(help="Lowest pay per GB and 30 days. Default: 0.02 tokens.")] = "",
     annual_return: Annotated[float, typer.Option(min=0, max=1e6, help="Lowest yearly return on stake, in %.")] = 5.0,
@@ -73,6 +76,7 @@ def run(
         open_client(output, node),
         stake=stake,
         appeal_budget=appeal_budget,
+        max_bond=max_bond,
         hourly_fee=hourly_fee,
         storage_fee=storage_fee,
         annual_return=annual_return,

@@ -24,7 +24,7 @@ from hydra_node.client.inputs import evaluation, names, training_data
 from hydra_node.client.jobs import check_destination, export_model
 from hydra_node.client.listing import title_file
 from hydra_node.client.node import Node
-from hydra_node.client.quote import Quote, count_auditors, parse_reward, quote
+from hydra_node.client.quote import Quote, count_auditors, highest_accepted_stake, parse_reward, quote
 from hydra_node.client.reference import warn_of_pixel_scale
 from hydra_node.client.requests import JobRequest
 from hydra_node.client.session import Session
@@ -41,6 +41,7 @@ from hydra_node.protocol.jobs.estimate import (
     catch_up_seconds,
     check_ceilings,
     relay_seconds,
+    replay_window,
     shortest_window,
 )
 from hydra_node.protocol.jobs.pace import clock_of
@@ -273,7 +274,9 @@ class JobCreation:
             report(Busy("waiting for the first gradient"))
             plan = await asyncio.to_thread(planner.finalize, host.ipfs, spec, links, request.spec)
         release_freed_memory()
-        price = await asyncio.to_thread(self._quote, plan.spec, plan.samples_per_s, plan.input_bytes)
+        price = await asyncio.to_thread(
+            self._quote, plan.spec, plan.samples_per_s, plan.input_bytes, plan.worst_step_seconds
+        )
         return self._review(plan._replace(spec=price.spec), price, checks[0], report), price
 
     async def _draft(self, host: Host, report: Listener) -> Draft:
@@ -319,10 +322,20 @@ class JobCreation:
         local_steps = request.local_steps or (1 if request.training.browsers else None)
         return Links(request.links or ("lan" if is_local else "home"), local_steps)
 
-    def _quote(self, spec: TrainingSpec, samples_per_s: float, input_bytes: int) -> Quote:
+    def _quote(
+        self, spec: TrainingSpec, samples_per_s: float, input_bytes: int, worst_step_seconds: float = 0.0
+    ) -> Quote:
         client = self.session.signer
         reward = parse_reward(client, self.request.reward)
-        return quote(client, reward, self.request.payment, spec, samples_per_s, input_bytes=input_bytes)
+        return quote(
+            client,
+            reward,
+            self.request.payment,
+            spec,
+            samples_per_s,
+            input_bytes=input_bytes,
+            worst_step_seconds=worst_step_seconds,
+        )
 
     def _review(self, plan: JobPlan, price: Quote, check: GradientCheck, report: Listener) -> Plan:
         """Report a plan. Refuse a job that validators would decline, and warn if they may: opening burns a fee.
@@ -365,10 +378,14 @@ class JobCreation:
         if not count_auditors(client):
             hint = "training starts once they accept the job; see: hydra-validator run --help"
             report(Notice(f"this chain has no validators yet: {hint}", Topic.NO_VALIDATORS))
+        elif price.terms.stake > highest_accepted_stake(client):
+            text = "validators may decline so high a stake, and the opening fee is then lost: lower --min-stake"
+            report(Notice(text, Topic.STAKE_TOO_HIGH))
         check_ceilings(client.ceilings, plan.spec, plan.input_bytes, plan.working_bytes)
         clock = clock_of(client.deployment.chain_id)
         catch_up = catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
-        needed = max(shortest_window(plan.spec, plan.samples_per_s, plan.input_bytes, clock), catch_up)
+        worst_replay = replay_window(plan.worst_step_seconds)
+        needed = max(shortest_window(plan.spec, plan.samples_per_s, plan.input_bytes, clock), catch_up, worst_replay)
         if price.offer.window < needed or price.offer.duration < 2 * catch_up:
             text = (
                 f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "

@@ -88,6 +88,7 @@ def quote(
     samples_per_s: float,
     *,
     input_bytes: int,
+    worst_step_seconds: float = 0.0,
 ) -> Quote:
     """Fill in the terms that the sponsor left open, and check all of them against the deployment. Moves no funds.
 
@@ -98,6 +99,7 @@ def quote(
         spec: The planned job.
         samples_per_s: Throughput of one trainer.
         input_bytes: Size of the job's program and dataset.
+        worst_step_seconds: One trainer's time for the costliest step, if that has been measured.
 
     Raises:
         InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
@@ -146,7 +148,8 @@ def quote(
     audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
     catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
-    demanded = max(catch_up, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
+    worst_replay = estimate.replay_window(estimate.TIME_MARGIN * worst_step_seconds)
+    demanded = max(catch_up, worst_replay, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds
@@ -168,6 +171,12 @@ def count_auditors(client: ChainClient) -> int:
     return min(len(validator_weights(client.history)), client.committees.tickets())
 
 
+def highest_accepted_stake(client: ChainClient) -> int:
+    """Return the highest trainer stake, in wei, whose bond a validator of average stake risks by default."""
+    average = validator_stake(client) // (count_auditors(client) or 1)
+    return int(BOND_DIVISOR * deterrence.MAX_BOND_SHARE * average)
+
+
 def _market(client: ChainClient, reward: int) -> pricing.Market:
     validators = count_auditors(client) or 1
     # A member that cannot post an accusation's bond declines. Half of the average is left for the smaller ones.
@@ -179,5 +188,7 @@ def _market(client: ChainClient, reward: int) -> pricing.Market:
         unit=client.currency.unit,
         least_fee=MIN_FEE_MULTIPLE * client.escrow.limits().min_validator_fee,
         usual_stake=usual_stake(client),
-        highest_stake=min(BOND_DIVISOR * bond, client.training.max_trainer_stake()),
+        highest_stake=min(
+            BOND_DIVISOR * bond, highest_accepted_stake(client) // 2, client.training.max_trainer_stake()
+        ),
     )

@@ -198,7 +198,7 @@ class JobVerification:
     async def _accuse(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
         """Accuse a step, and serve the evidence until a final round has judged it."""
         tag = f"verify/{self.number}/evidence"
-        cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.step, state, tag)
+        cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.charge, state, tag)
         accused = await asyncio.to_thread(self._send_accusation, cid)
         text = f"accusation {accused.number} by {accused.accuser} names this step; serving it until it is judged"
         self.report(events.Accused(text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond))
@@ -224,12 +224,12 @@ class JobVerification:
         self.report(events.Judged(text, job=self.number, number=accused.number, outcome=outcome.name.lower()))
 
     def _send_accusation(self, cid: str) -> Accused:
-        """Return this wallet's accusation that names a file. Unless there is one, stake the bond and make it."""
+        """Return this wallet's accusation that names a file. Unless one stands, stake the bond and make it."""
         history = self.client.history
         history.refresh()
         own = {"job_id": self.number, "accuser": self.client.address, "cid": cid}
-        if not history.find(Accused, final=False, **own):
+        if accusations.may_accuse(self.client, self.number, cid):
             registration.stake_up_to(self.client, self.client.training.bond_of(self.number))
             accusations.accuse(self.client, self.number, Role.TRAINER, cid)
             history.refresh()
-        return history.find(Accused, final=False, **own)[0]
+        return history.find(Accused, final=False, **own)[-1]

@@ -27,6 +27,10 @@ class TooLargeError(StorageError):
     """Content is larger than the caller allows."""
 
 
+class QuotaExceededError(StorageError):
+    """The store has no room for more blocks."""
+
+
 class NotPinnedError(StorageError):
     """The CID is not pinned."""
 

@@ -24,6 +24,7 @@ from hydra_node.protocol.jobs import allowance
 from hydra_node.protocol.jobs.inputs import open_samples
 from hydra_node.protocol.jobs.sandbox import JobSandbox, RunawayJobError
 from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.web.gateway.pay import tracing
 from hydra_node.web.gateway.protocol import result_digest
 from tests.support import sandbox as hostile
 from tests.support.ipfs.server import serving
@@ -99,6 +100,16 @@ def test_many_small_overruns_add_up(ipfs: IpfsClient, program: Program, sandbox:
     sandbox.open(ipfs, program.spec, WorkerOptions())
     with pytest.raises(RunawayJobError, match="counted CPU time"):
         list(map(partial(sandbox.compute, buckets=[]), 200 * [partial(hostile.compute_for, 0.03)]))
+
+
+@pytest.mark.slow
+def test_tracing_outlasts_a_gradient_that_is_slower_than_counted(
+    ipfs: IpfsClient, program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(allowance, "RESERVE_SECONDS", 0.1)
+    with JobSandbox(extra_seconds=tracing.EXTRA_SECONDS) as sandbox:
+        sandbox.open(ipfs, program.spec, WorkerOptions())
+        sandbox.compute(partial(hostile.compute_for, 0.5), buckets=[])
 
 
 @pytest.mark.slow

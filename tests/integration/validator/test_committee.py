@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -35,6 +36,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
 from hydra_validator.committee.policy import Policy
+from hydra_validator.events import Checked
 from hydra_validator.watch import Watch
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.validator.bad_voters import Lazy
@@ -68,6 +70,9 @@ class BrokenJudge(FixedJudge):
     async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         raise OSError("disk full")
 
+    async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
+        raise OSError(errno.ENOSPC, "disk full")
+
 
 class StalledJudge(FixedJudge):
     """Receives an input so slowly that it uses all of its time."""
@@ -91,6 +96,7 @@ class Scenario:
             self.sponsor, JOB, CampaignTerms(WINDOW, 10, 64, 0, 640, 10**15, invited_only=False)
         )
         self.logged: list[str] = []
+        self.opinions: list[str] = []
 
     def stake(self, *names: str) -> list[ChainClient]:
         clients = [self.world.client(name) for name in names]
@@ -118,6 +124,8 @@ class Scenario:
     ) -> AsyncIterator[None]:
         def report(event: Any) -> None:
             self.logged.append(event.kind)
+            if isinstance(event, Checked):
+                self.opinions.append(event.check)
 
         watch, secrets = Watch(client, report), SecretStore(self.world.folder / client.address)
         folder = self.world.folder / "hosts" / client.address
@@ -235,3 +243,14 @@ async def test_a_stalled_member_reports_although_a_quorum_has_cut_the_phase_shor
         report_end = (await scenario.event(VoteRescheduled)).report_end
         skip_time(a, report_end - chain_time(a.rpc) - 190)
         assert (await scenario.event(Reported, 3)).holdings == b"some"
+
+
+@pytest.mark.slow
+async def test_a_full_disk_is_no_reason_to_appeal(scenario: Scenario) -> None:
+    _, watcher = scenario.propose_falsely()
+    appeal_end = (await scenario.event(ResultProposed)).appeal_end
+    async with scenario.agent(watcher, BrokenJudge):
+        await eventually(lambda: "retrying" in scenario.logged, "the error")
+        skip_time(watcher, appeal_end - chain_time(watcher.rpc) - WINDOW // 11)
+        await eventually(lambda: scenario.opinions, "the end of the check")
+    assert scenario.opinions == ["unknown"] and scenario.profit(watcher) == 0

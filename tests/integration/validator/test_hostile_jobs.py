@@ -138,9 +138,10 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         assert held[0] == 0b001
         by_a_quorum = Inputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(by_a_quorum, None)).result
+        assert not result.penalties, "a sandbox that fails takes nobody's bond"
         assert result.total == BUDGET and await judge.check(ProposedResult(by_a_quorum, result), NEVER) is Opinion.HOLDS
 
-        # If the others could check them, this validator has no opinion. It neither votes against them nor appeals.
+        # If the others could check them, this validator has no opinion, and does not vote against them.
         for included in (b"\x03", b"\x05"):
             by_others = Inputs(opened, 1, 1, ((1, included + held[1:]),))
             with pytest.raises(CouldNotCheckError):

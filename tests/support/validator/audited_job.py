@@ -128,7 +128,8 @@ class AuditedJob:
 
     async def accuse(self, name: str, step: SignedStep, state: TrainState) -> Accused:
         """Accuse a step, with a file that the sponsor's host serves."""
-        cid = await asyncio.to_thread(accusations.publish_evidence, self.host.ipfs, step, state, "accused")
+        charge = accusations.Charge(step)
+        cid = await asyncio.to_thread(accusations.publish_evidence, self.host.ipfs, charge, state, "accused")
         return await self.accuse_file(name, cid)
 
     async def accuse_file(self, name: str, cid: str) -> Accused:

@@ -69,7 +69,7 @@ class RecordedJob:
         self.client.rpc.chain_id = CHAIN_ID
         self.client.rpc.w3.eth.get_block.return_value = {"hash": bytes(32)}
         services = MagicMock(workers=Workers(), device="cpu")
-        services.watch.configure_mock(client=self.client, find=self.history.find)
+        services.watch.configure_mock(client=self.client, find=self.history.find, now=0)
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
@@ -109,8 +109,9 @@ class RecordedJob:
     def add(self, data: bytes) -> str:
         return str(self.ipfs.add(data))
 
-    def accuse(self, step: SignedStep, state: TrainState) -> events.Accused:
-        return self.accuse_file(accusations.publish_evidence(self.ipfs, step, state, "accuser"))
+    def accuse(self, step: SignedStep, state: TrainState, *contributors: str) -> events.Accused:
+        charge = accusations.Charge(step, frozenset(contributors))
+        return self.accuse_file(accusations.publish_evidence(self.ipfs, charge, state, "accuser"))
 
     def accuse_file(self, cid: str, accuser: str = "accuser") -> events.Accused:
         number = len(self.history.find(events.Accused))

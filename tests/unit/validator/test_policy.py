@@ -7,7 +7,7 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, VoteOpened
 from hydra_validator.committee import funds
-from hydra_validator.committee.judge import Opinion
+from hydra_validator.committee.judge import Opinion, UnsuitableJobError
 from hydra_validator.committee.policy import Policy, StakeCover, stake_cover
 from tests.support.events import FakeHistory, make_event
 
@@ -40,3 +40,11 @@ def test_only_the_latest_job_and_a_suspended_payout_collect_after_a_restart(monk
     monkeypatch.setattr("hydra_node.chain.contracts.actions.collect", lambda _: 5)
     assert [funds.collect_fees(client, job) for job in (1, 2, 3)] == [5, 5, 0]
     client.settlements.continue_payout.assert_called_once_with(9)
+
+
+@pytest.mark.parametrize(("setting", "limit"), [(None, 100), (7, 7), (300, 300)])
+def test_a_bond_above_the_validators_limit_is_refused(setting: int | None, limit: int) -> None:
+    policy = Policy(HYDRA_TOKEN, max_bond=setting)
+    policy.check_bond(limit, stake=400)
+    with pytest.raises(UnsuitableJobError, match="--max-bond"):
+        policy.check_bond(limit + 1, stake=400)

@@ -12,6 +12,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.attachments import execution_hash
+from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
@@ -24,6 +25,7 @@ from hydra_node.protocol.jobs.accusation_outcome import convictions
 from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.system import filesystem
+from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed, settlement, workbench
 from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
@@ -31,7 +33,7 @@ from hydra_validator.audit.rounds import STATE_SHARE, TrainingRound
 from hydra_validator.audit.settlement import Reports, RoundInputs
 from hydra_validator.audit.timing import Timing
 from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
-from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
+from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.retention import keep
 from hydra_validator.events import Audited, Topic
 
@@ -154,14 +156,24 @@ class TrainingJudge(Judge):
 
     async def _check(self, proposal: ProposedResult) -> Opinion:
         round_ = await self._round_of(proposal.inputs.opened)
+        reports = Reports.of(proposal.inputs)
+        by_jury = proposal.challenger and not self._watch.find(events.ResultProposed, vote_id=proposal.inputs.vote_id)
         try:
-            theirs = await round_.inputs(Reports.of(proposal.inputs))
+            # The pay comes first, so that a false one is appealed even by a validator that cannot run the model.
+            paid = await round_.pay_inputs(reports)
+            pay = settlement.rewards(paid)
+            due, _ = settlement.settle(paid, pay)
+            if not by_jury and (due.root, due.total) != (proposal.result.root, proposal.result.total):
+                return Opinion.FALSE
+            theirs = await round_.inputs(reports)
         except ContentNotFoundError:
             return Opinion.WITHHELD
-        pay = settlement.rewards(theirs)
+        except (CouldNotCheckError, InsufficientMemoryError, UnsuitableJobError) as error:
+            if isinstance(error, CouldNotCheckError) and proposal.result.penalties:
+                raise  # a captured committee could slash anybody with evidence that nobody can replay
+            self._report(Notice(f"could check only the pay: {error}", Topic.INPUT_MISSING))
+            return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.UNKNOWN
         if await self._publish(theirs, pay) != proposal.result:
-            vote_id = proposal.inputs.vote_id
-            by_jury = proposal.challenger and not self._watch.find(events.ResultProposed, vote_id=vote_id)
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
             return Opinion.UNKNOWN if by_jury and proposal.result.total == sum(pay.values()) else Opinion.FALSE
         return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.HOLDS
@@ -228,8 +240,10 @@ class TrainingJudge(Judge):
         covered = [event for event in accused if event.position() < opened.position()]
         judged = {accusation_tag(event) for event in covered} - self._kept_evidence()
         if self._client.sender is not None:
-            own = [event for event in covered if event.accuser == self._client.address]
-            judged.update(f"audit/{self.job_id}/evidence/{event.cid}" for event in own)
+            own = {event.cid for event in covered if event.accuser == self._client.address}
+            if self._member is not None:
+                own -= self._member.evidence
+            judged.update(f"audit/{self.job_id}/evidence/{cid}" for cid in own)
         if judged:
             await asyncio.to_thread(tags.discard, self.services.host.store, judged.__contains__)
         await self._release_bonds()

@@ -176,6 +176,11 @@ class CommitteeMember:
         has_followed = self._missed.step >= head_of(self._history, self._job_id).step
         return has_followed and self._replayer.is_idle
 
+    @property
+    def evidence(self) -> set[str]:
+        """The CIDs of this member's evidence with which it may still have to accuse."""
+        return self._replayer.evidence
+
     async def run(self) -> None:
         """Work until canceled."""
         bench = self._bench
@@ -364,9 +369,11 @@ class CommitteeMember:
     async def _judge(self, accused: Accused) -> None:
         while accused in open_accusations(self._history, self._job_id):
             try:
-                judgment = await self._bench.judgment(accused)
+                judgment = await self._bench.judgment(accused, in_vote=False)
             except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
                 self._report(Notice(f"could not check accusation {accused.number}: {error}", Topic.INPUT_MISSING))
+                if self._bench.is_postponed(accused):
+                    await self._watch.until(lambda: self._bench.has_judged(accused))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
                 continue
             self._certifier.on_convicted(judgment.culprits)

@@ -1,7 +1,7 @@
 """Work off a member's backlog of replays in the background, and accuse what is false.
 
 Each drawn step is saved with the state before it, in the format of an accusation's evidence. The file stays until its
-replays have passed or its accusation is on chain, so a member that is killed loses neither a draw nor a finding.
+replays have passed or its accusation is decided, so a member that is killed loses neither a draw nor a finding.
 """
 
 import asyncio
@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.allreduce.core import record as records
+from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.protocol.jobs import accusations
+from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.system import filesystem
 from hydra_validator.audit import sandboxed
@@ -56,13 +58,19 @@ class Replayer:
         self._folder = bench.journal.folder.absolute().with_name("backlog")
         self._has_work = asyncio.Event()
         self._unsent: list[_Finding] = []
-        self._sent: set[str] = set()  # the wallets that this member has accused
+        self._sent: list[_Finding] = []  # until a final round has covered them
+        self._dismissed: set[str] = set()  # the wallets over which this member has lost a bond
         self._cannot_accuse = False
 
     @property
     def is_idle(self) -> bool:
         """Whether all draws are replayed, and all findings are on chain that can be."""
         return not self._backlog.replays and (not self._unsent or self._cannot_accuse)
+
+    @property
+    def evidence(self) -> set[str]:
+        """The CIDs of the evidence for all findings that are not decided yet."""
+        return {finding.evidence for finding in (*self._unsent, *self._sent)}
 
     def file_of(self, record: bytes) -> Path:
         """Return where to save a drawn step."""
@@ -135,7 +143,7 @@ class Replayer:
 
     async def _keep_accusing(self) -> None:
         while True:
-            await self._watch.until(lambda: self._unsent)
+            await self._watch.until(self._has_unsent)
             finding = self._unsent[0]
             try:
                 await self._send(finding)
@@ -148,18 +156,38 @@ class Replayer:
                 self._unsent.remove(finding)
                 self._delete_unneeded({finding.record})
 
+    def _has_unsent(self) -> bool:
+        """Take back the findings that a final round has covered, and return whether any finding awaits `_send`.
+
+        If the voters could not replay one in time, its culprit would otherwise be safe from this member for good.
+        """
+        client = self._watch.client
+        for finding in list(self._sent):
+            own = self._watch.find(Accused, job_id=self._bench.job_id, accuser=client.address, cid=finding.evidence)
+            outcomes = {outcome_of(client.history, each) for each in own}
+            if AccusationOutcome.OPEN in outcomes:
+                continue
+            if AccusationOutcome.DISMISSED in outcomes:
+                self._dismissed |= finding.culprits
+            self.accused -= finding.culprits
+            self._sent.remove(finding)
+            self._unsent.append(finding)
+        return bool(self._unsent)
+
     async def _send(self, finding: _Finding) -> None:
         """Accuse a step, unless that would only tie up a bond."""
         client = self._watch.client
         enrollment = enrollment_of(client, self._bench.job_id)
+        dealt_with = enrollment.slashed.union(self._dismissed, *(each.culprits for each in self._sent))
         # A cheat could accuse itself with evidence that only this member gets. An expulsion shows that a quorum has it.
-        dealt_with = enrollment.slashed | self._sent | (enrollment.expelled & self.accused)
+        dealt_with |= enrollment.expelled & self.accused
         if not finding.culprits <= dealt_with:
             await self._watch.call(accusations.accuse, client, self._bench.job_id, Role.VALIDATOR, finding.evidence)
-            self._sent |= finding.culprits
+            self._sent.append(finding)
+            await self._watch.next_update()  # `_has_unsent` looks for the accusation in the history
 
     def _needed_records(self) -> set[bytes]:
-        return self._backlog.records | {finding.record for finding in self._unsent}
+        return self._backlog.records | {finding.record for finding in (*self._unsent, *self._sent)}
 
     def _delete_unneeded(self, candidates: set[bytes]) -> None:
         # Not in a thread: the same step could be saved again meanwhile.

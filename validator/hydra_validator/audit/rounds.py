@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TypeVar
 
@@ -24,10 +24,11 @@ from hydra_node.protocol.jobs.segments import (
     SignedStep,
     check_signed,
 )
-from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.settlement import Finding, Holdings, PaidSegment, Reports, RoundInputs
 from hydra_validator.audit.workbench import Workbench
+from hydra_validator.committee.judge import DELIVERY_SHARE
+from hydra_validator.committee.resources import is_own_failure
 from hydra_validator.events import Topic
 
 STATE_SHARE = 1 / 4
@@ -59,6 +60,7 @@ class TrainingRound:
         self._segments: dict[int, Segment | None] = {}
         self._findings: dict[int, Finding] = {}
         self._undelivered: set[int] = set()
+        self._lacks_segment = False
         self._model: str | None = None
         self._trace: bytes | None = None
 
@@ -78,7 +80,7 @@ class TrainingRound:
         state = asyncio.ensure_future(self._gather_state())
         accusations = (self._gather_accusation(accused, after=state) for accused in self.accusations)
         # What fails is missing, and never false. A stranger's input must not keep this validator from voting.
-        segments = self._read_segments(len(self.certifications))
+        segments = self._gather_segments()
         for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
             if isinstance(error, BaseException):
                 self._bench.report(Notice(f"could not check an input: {error}", Topic.INPUT_MISSING))
@@ -88,6 +90,9 @@ class TrainingRound:
         segments = 0
         while self._segments.get(self.previous.segments + segments) is not None:
             segments += 1
+        is_invalid = self.previous.segments + segments in self._segments
+        if not is_invalid and not self._lacks_segment:
+            segments = len(self.certifications)  # this machine's own failure must not cut anybody's pay
         numbers = [accused.number for accused in sorted(self.accusations, key=self._bench.rank)]
         findings = {number: self._findings[number] for number in numbers if number in self._findings}
         return Holdings(segments, findings, frozenset(self._undelivered - findings.keys()), self._model)
@@ -96,21 +101,38 @@ class TrainingRound:
         await self.keep_state()
         await self.trace()  # so that the ballot need not wait for it
 
+    async def _gather_segments(self) -> None:
+        started = self._bench.services.watch.now
+        try:
+            await self._read_segments(len(self.certifications))
+        except asyncio.CancelledError:
+            self._lacks_segment |= self._has_waited_since(started)
+            raise
+        except Exception as error:
+            # Any other error counts against the file, or a captured committee could stop the jury with it.
+            self._lacks_segment = not is_own_failure(error)
+            raise
+
+    def _has_waited_since(self, started: int) -> bool:
+        return self._bench.services.watch.now - started >= DELIVERY_SHARE * self._bench.window
+
     async def _gather_accusation(self, accused: Accused, after: asyncio.Future[None]) -> None:
+        """Only a file that is withheld or refuted costs the bond. Any other failure leaves the accusation undecided."""
+        started = self._bench.services.watch.now
         try:
             await self._bench.fetch_evidence(accused)
-        except (ContentNotFoundError, asyncio.CancelledError):  # any other error is this machine's own
+        except ContentNotFoundError:
             self._undelivered.add(accused.number)
+            raise
+        except asyncio.CancelledError:
+            if self._has_waited_since(started):
+                self._undelivered.add(accused.number)
             raise
         self._undelivered.discard(accused.number)
         if not self._bench.has_judged(accused):
             # The state needs the same sandbox, and slow replays must not cost the sponsor its model.
             await asyncio.wait([after], timeout=STATE_SHARE * self._bench.window)
-        try:
-            await self.finding(accused)
-        except CouldNotCheckError:
-            self._undelivered.add(accused.number)
-            raise
+        await self.finding(accused)
 
     # Computing the result
 
@@ -129,7 +151,7 @@ class TrainingRound:
             trusting: Reports whose findings and model are adopted if they `are_binding`. Otherwise both are computed.
         """
         jury = trusting if trusting and trusting.are_binding else None
-        segments = await self._read_segments(vote.segments(len(self.certifications)))
+        paid = await self.pay_inputs(vote)
 
         findings = {}
         for accused in self.accusations:
@@ -144,8 +166,18 @@ class TrainingRound:
             adopted_model = jury.model() if jury else None
             model = adopted_model or await self.keep_state()
 
-        paid_steps = self.previous.steps + sum(len(segment.metrics) for segment in segments)
+        paid_steps = self.previous.steps + sum(len(segment.metrics) for segment in paid.segments)
         refuted = [finding.judgment.step for finding in findings.values() if finding.is_certified]
+        return replace(
+            paid,
+            judgments={number: finding.judgment for number, finding in findings.items()},
+            false_steps=[step for step in refuted if step < paid_steps],
+            model=model,
+        )
+
+    async def pay_inputs(self, vote: Reports) -> RoundInputs:
+        """Read only the segments that a vote includes. They decide the pay, and need no sandbox."""
+        segments = await self._read_segments(vote.segments(len(self.certifications)))
         return RoundInputs(
             job_id=self._bench.job_id,
             steps=self._bench.spec.steps,
@@ -155,9 +187,9 @@ class TrainingRound:
             slashed=self._enrollment.slashed,
             segments=segments,
             is_cut_short=len(segments) < len(self.certifications),
-            judgments={number: finding.judgment for number, finding in findings.items()},
-            false_steps=[step for step in refuted if step < paid_steps],
-            model=model,
+            judgments={},
+            false_steps=[],
+            model="",
         )
 
     def _names_model(self, vote: Reports) -> bool:
@@ -174,7 +206,7 @@ class TrainingRound:
 
         async def download() -> None:
             for certification in unread:
-                with contextlib.suppress(StorageError):  # reading the segment reports that
+                with contextlib.suppress(StorageError, OSError, MemoryError):  # reading the segment reports that
                     await self._bench.keep_segment(certification)
 
         segments = []

@@ -100,8 +100,11 @@ def working_bytes(setting: Setting) -> int:
     return profiler.working_bytes(_open_program(setting))
 
 
-def rehearse(setting: Setting, window: int) -> float:
-    """Read every sample, try the model, and return the samples per second that this machine replays.
+def rehearse(setting: Setting, window: int) -> tuple[float, float]:
+    """Read every sample, and try the model.
+
+    Returns:
+        The samples per second that this machine replays, and its seconds for the costliest step.
 
     Raises:
         HydraError: An input is invalid, or this machine is too small, or no machine could keep the `window`.
@@ -110,7 +113,8 @@ def rehearse(setting: Setting, window: int) -> float:
         job = _open_job(ipfs, setting)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
-        return profiler.measure(_build_model(job, setting.device), job.samples)
+        model = _build_model(job, setting.device)
+        return profiler.measure(model, job.samples), profiler.worst_step_seconds(model, job.samples)
 
 
 @functools.lru_cache(maxsize=1)
@@ -233,7 +237,8 @@ def check(
     follower = loaded.require_follower()
     outcome = follower.check(offer.views, offer.entry, trainers, functools.partial(_save, save_as))
     if isinstance(outcome, RefutedStep):
-        evidence = accusations.publish_evidence(loaded.ipfs, outcome.step, follower.state, setting.tag)
+        charge = accusations.Charge.of(outcome.step, outcome.culprits)
+        evidence = accusations.publish_evidence(loaded.ipfs, charge, follower.state, setting.tag)
         return Refuted(outcome.culprits, evidence)
     if not offer.is_stored:
         loaded.journal.add_step(offer.attempt, follower.views, offer.entry)
@@ -269,7 +274,7 @@ def apply_certified(setting: Setting, certified: SignedStep, entry: Entry, save_
 def _save(file: str, step: SignedStep, before: TrainState) -> None:
     if file:
         with atomic_write(Path(file)) as opened:
-            opened.writelines(accusations.encode_evidence(step, before))
+            opened.writelines(accusations.encode_evidence(accusations.Charge(step), before))
 
 
 # Replaying
@@ -303,7 +308,9 @@ def replay(setting: Setting, file: str, peer: str | None) -> Progress:
         seconds = time.process_time() - started
     if verdict is None or not verdict.culprits:
         return Progress(verdict is not None, seconds)
-    evidence = accusations.publish_evidence(loaded.ipfs, *_read_saved(loaded, file), setting.tag)
+    step, state = _read_saved(loaded, file)
+    charge = accusations.Charge.of(step, verdict.culprits)
+    evidence = accusations.publish_evidence(loaded.ipfs, charge, state, setting.tag)
     return Progress(True, seconds, Refuted(verdict.culprits, evidence))
 
 
@@ -322,7 +329,8 @@ def _replay_next_part(loaded: _Loaded, file: str) -> tuple[Verdict | None, float
 
 
 def _read_saved(loaded: _Loaded, file: str) -> tuple[SignedStep, TrainState]:
-    return accusations.parse_evidence(Path(file).read_bytes(), loaded.model)
+    charge, state = accusations.parse_evidence(Path(file).read_bytes(), loaded.model)
+    return charge.step, state
 
 
 # Voting

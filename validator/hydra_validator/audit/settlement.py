@@ -190,9 +190,9 @@ class Holdings(msgspec.Struct, frozen=True):
     """One voter's report. It says nothing about an accusation that the voter had no time or no means to replay.
 
     Attributes:
-        segments: How many of the new segments it holds and finds valid, from the first on.
+        segments: How many of the new segments precede the first that it has found withheld or invalid.
         findings: What it has found, by the number of the accusation.
-        undelivered: The accusations whose file has not arrived, or has broken the sandbox.
+        undelivered: The accusations whose file was withheld. Never one that has failed in this voter's sandbox.
         model: None without the state at the round's head. Otherwise the model's CID, or "" in an interim round.
     """
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import time
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from concurrent.futures import Executor, ThreadPoolExecutor
 from functools import partial
@@ -107,7 +109,8 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             seconds = size / _SLOWEST_READING + memory / _SLOWEST_LOADING
             limits = workers.limits(min(seconds, state.window), memory)
             rehearsal = partial(sandboxed.rehearse, setting, state.window)
-            samples_per_s = await workers.run(f"the model and the samples of job {job_id}", rehearsal, limits)
+            subject = f"the model and the samples of job {job_id}"
+            samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits)
 
     clock = pace.clock_of(services.watch.client.deployment.chain_id)
     needed = estimate.shortest_window(spec, samples_per_s, size, clock)
@@ -120,6 +123,13 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             expected="a window as long, and a duration twice as long",
             remedy="raise --window or --duration",
         )
+    needed = estimate.replay_window(worst_step_seconds)
+    if state.window < needed:
+        raise UnsuitableJobError(
+            f"replaying the costliest step may take {worst_step_seconds:,.0f} s",
+            expected=f"a window of at least {needed:,} s",
+            remedy="raise --window, or lower --max-length",
+        )
     return samples_per_s
 
 
@@ -127,7 +137,6 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
 
 
 TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue
-REPLAY_SHARE = 1 / 2  # of a window; a job is accepted only if several replays fit into one
 SPARE_STATES = 3  # for which accusations leave room on the disk: the download, the state at the head and the model
 
 T = TypeVar("T")
@@ -170,6 +179,9 @@ class Workbench:
         self._judgments: dict[tuple[int, str], Judgment] = {}
         self._delivered: set[tuple[int, str]] = set()
         self._judging = PriorityLock()
+        self._awaiting_replay: list[Accused] = []
+        self._replay_limits = services.workers.limits(estimate.REPLAY_SHARE * window)
+        self._wasted_seconds = defaultdict[str | None, float](float)  # on replays that failed, by `_accusing_member`
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
         self._transfers = ThreadPoolExecutor(TRANSFER_THREADS, "evidence")
 
@@ -183,8 +195,8 @@ class Workbench:
 
     @property
     def is_judging(self) -> bool:
-        """Whether the evidence of an accusation has arrived, and awaits its replay."""
-        return self._judging.locked()
+        """Whether an accusation's evidence has arrived and awaits its replay, unless that `is_postponed`."""
+        return not all(map(self.is_postponed, self._awaiting_replay))
 
     async def _run(self, subject: str, call: partial[T], sandbox: Sandbox, limits: CallLimits) -> T:
         if not self._has_inputs:
@@ -242,30 +254,63 @@ class Workbench:
         """Return whether `judgment` would return at once."""
         return (accused.number, accused.cid) in self._judgments
 
-    async def judgment(self, accused: Accused) -> Judgment:
-        """Fetch, keep and replay an accusation. Raises StorageError or CouldNotCheckError."""
+    def is_postponed(self, accused: Accused) -> bool:
+        """Return whether an accusation is replayed only in a vote, after all others, and delays no certificate.
+
+        A replay that fails here costs its accuser nothing, so a series of them could stop the job for free. Each
+        member may therefore waste the time of one replay in a job, and so may all other accusers together.
+        """
+        return self._wasted_seconds[self._accusing_member(accused)] >= self._replay_limits.seconds
+
+    async def judgment(self, accused: Accused, *, in_vote: bool = True) -> Judgment:
+        """Fetch, keep and replay an accusation.
+
+        Raises:
+            StorageError: The file is unavailable, or cannot be stored.
+            CouldNotCheckError: The replay has failed, or it `is_postponed` and this call is not `in_vote`.
+        """
         key = accused.number, accused.cid
         await self.fetch_evidence(accused)
         if key in self._judgments:
             return self._judgments[key]
-        # One at a time, so that a flood takes at most every other turn in the sandbox.
-        async with self._judging.hold(self.rank(accused)):
-            if key not in self._judgments:
-                case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
-                call = partial(sandboxed.judge, self.setting, case)
-                limits = self.services.workers.limits(REPLAY_SHARE * self.window)
-                self._judgments[key] = await self.compute(f"accusation {accused.number}", call, limits)
+        self._awaiting_replay.append(accused)
+        try:
+            # One at a time, so that a flood takes at most every other turn in the sandbox.
+            async with self._judging.hold(self.rank(accused)):
+                if key not in self._judgments:
+                    if self.is_postponed(accused) and not in_vote:
+                        raise CouldNotCheckError("it waits for the next vote, because earlier replays have failed")
+                    self._judgments[key] = await self._replay(accused)
+        finally:
+            self._awaiting_replay.remove(accused)
         return self._judgments[key]
 
+    async def _replay(self, accused: Accused) -> Judgment:
+        case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
+        call = partial(sandboxed.judge, self.setting, case)
+        started = time.monotonic()
+        try:
+            return await self.compute(f"accusation {accused.number}", call, self._replay_limits)
+        except CouldNotCheckError:
+            self._wasted_seconds[self._accusing_member(accused)] += time.monotonic() - started
+            raise
+
     def rank(self, accused: Accused) -> tuple[int, ...]:
-        """Return an accusation's place in the order of replays, which is the same for all validators.
+        """Return an accusation's place in the order of replays. Validators agree on it unless a replay fails.
 
         Members come first and accusers take turns, so that a flood mostly delays itself.
         """
+        own = self.services.watch.find(Accused, job_id=self.job_id, accuser=accused.accuser)
+        turn = sum(each.number < accused.number for each in own)
+        is_outsider = self._accusing_member(accused) is None
+        return self.is_postponed(accused), is_outsider, turn, accused.number
+
+    def _accusing_member(self, accused: Accused) -> str | None:
+        """Return the accuser's wallet if it is on the committee. Any other wallet can be replaced at no cost."""
         find = partial(self.services.watch.find, job_id=self.job_id)
-        is_outsider = not find(Accepted, validator=accused.accuser, draw=len(find(DrawRequested)))
-        turn = sum(each.number < accused.number for each in find(Accused, accuser=accused.accuser))
-        return is_outsider, turn, accused.number
+        if find(Accepted, validator=accused.accuser, draw=len(find(DrawRequested))):
+            return accused.accuser
+        return None
 
     async def _keep(self, cid: str, limit: int, tag: str, spare_bytes: int = 0) -> None:
         """Fetch a file like `read_chunks`, as long as `spare_bytes` of the disk stay free, and pin it under `tag`."""

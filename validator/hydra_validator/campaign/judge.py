@@ -34,6 +34,7 @@ from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
 from hydra_validator.committee.files import read_chunks, read_file
 from hydra_validator.committee.judge import (
+    DELIVERY_SHARE,
     LOST_INPUT_DIVISOR,
     Inputs,
     Judge,
@@ -72,7 +73,12 @@ class _Campaign:
 
 
 class CampaignJudge(Judge):
-    """Scores one campaign. Its availability reports are little-endian bitmaps, indexed by `submission_bit`."""
+    """Scores one campaign.
+
+    An availability report is a little-endian bitmap of the submissions that the voter can score, indexed by
+    `submission_bit`. If its own time or memory has left others undecided, a second bitmap names those. A quorum that
+    cannot score a submission leaves it out, but only a quorum that finds it withheld takes its bond.
+    """
 
     def __init__(self, services: Services, job_id: int) -> None:
         super().__init__(services, job_id)
@@ -83,6 +89,7 @@ class CampaignJudge(Judge):
         self._find = partial(self._history.find, job_id=job_id)
         self._loaded: _Campaign | None = None
         self._loading = asyncio.Lock()
+        self._first_requested_at: int | None = None  # chain time, in a vote
         self._scores: dict[tuple[bytes, frozenset[Reveal]], CampaignScore] = {}
 
     async def run(self) -> None:
@@ -145,16 +152,26 @@ class CampaignJudge(Judge):
         payloads = (await self._load()).payloads
         reveals = self._reveals()
         await payloads.recheck()
+        if self._first_requested_at is None:
+            self._first_requested_at = self._watch.now
         await self._fetch_until(reveals, deadline)
         if not payloads.attempted.issuperset(reveals):
             raise UnsuitableJobError("there was no time to request every submission")
         await race(self._score_early(opened), self._watch.until_time(deadline))
         scorable = await self._scorable()
-        for reveal in payloads.held.union(payloads.unchecked).intersection(reveals) - scorable:
-            text = f"could not check submission {reveal.id}: its sandbox crashed or was stopped"
+        undecided = payloads.held.union(payloads.unchecked).intersection(reveals) - scorable
+        if self._watch.now - self._first_requested_at < DELIVERY_SHARE * self._job.window:
+            undecided |= set(reveals) - scorable - payloads.withheld
+        for reveal in undecided:
+            text = f"could not check submission {reveal.id}: its sandbox crashed, or time ran out"
             self.services.report(Notice(text, Topic.INPUT_MISSING, job=self.job_id, submission=reveal.id))
-        bitmap = sum(submission_bit(reveal.id) for reveal in scorable)
-        return bitmap.to_bytes(self._report_bytes, "little")
+        if undecided and not scorable:
+            # The cause may well be this machine, and leaving everybody out would give the sponsor the data for nothing.
+            raise UnsuitableJobError("no submission could be checked")
+        holdings = _bitmap(scorable).to_bytes(self._report_bytes, "little")
+        if undecided:
+            holdings += _bitmap(undecided).to_bytes(self._report_bytes, "little")
+        return holdings
 
     async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
         await self._require_keys()
@@ -213,9 +230,19 @@ class CampaignJudge(Judge):
         reveals = (Reveal.of(event, standing[event.submission_id]) for event in shown)
         return sorted(reveals, key=lambda reveal: reveal.id)
 
-    def _included(self, inputs: Inputs) -> frozenset[Reveal]:
+    def _included(self, inputs: Inputs, *, with_undecided: bool = False) -> frozenset[Reveal]:
+        """Return the submissions that a vote scores or, `with_undecided`, all that keep their bonds."""
         size = self._report_bytes
-        excluded = inputs.exclusion(lambda data: ~int.from_bytes(data, "little") if len(data) == size else None)
+
+        def lacking_in(holdings: bytes) -> int | None:
+            if len(holdings) not in {size, 2 * size}:
+                return None
+            present = int.from_bytes(holdings[:size], "little")
+            if with_undecided:
+                present |= int.from_bytes(holdings[size:], "little")
+            return ~present
+
+        excluded = inputs.exclusion(lacking_in)
 
         def is_included(reveal: Reveal) -> bool:
             return not excluded(lambda lacking: bool(lacking & submission_bit(reveal.id)))
@@ -385,7 +412,7 @@ class CampaignJudge(Judge):
         document, tree = await asyncio.to_thread(report.build, about, payloads, score, appeal)
         cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
         await self._keep(cid)
-        bitmap = sum(submission_bit(reveal.id) for reveal in reveals if reveal not in included)
+        bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
         penalties = [bitmap >> shift & (2**256 - 1) for shift in range(0, bitmap.bit_length(), 256)]
         return Result(tree.root, tree.total, last=True, penalties=penalties, evidence_cid=str(cid))
 
@@ -440,3 +467,7 @@ class CampaignJudge(Judge):
         text = f"campaign {self.job_id}: {accepted} accepted in {pluralize(len(score.submissions), 'submission')}"
         root = result.root.hex()
         report(CampaignScored(text, root, result.total, result.evidence_cid, job=self.job_id, round=opened.round))
+
+
+def _bitmap(reveals: Collection[Reveal]) -> int:
+    return sum(submission_bit(reveal.id) for reveal in reveals)

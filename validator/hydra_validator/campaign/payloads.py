@@ -2,7 +2,8 @@
 
 A validator *holds* a submission when it can judge it and can relay whatever another validator needs to reach the same
 judgment: the blocks, and the keys if it is sealed. So a malformed payload is held, and one without valid keys is not.
-Nor is one that its sandbox does not survive: that need not happen on other machines, so it is not a fault.
+Nor is one that its sandbox does not survive: that need not happen on other machines, so it is not a fault,
+and costs no bond.
 """
 
 import asyncio
@@ -84,7 +85,8 @@ class Payloads:
     Attributes:
         held: The submissions that this node holds.
         attempted: Those for which an attempt has started.
-        unchecked: Those whose latest decoding crashed or was cut short, and how often in a row that happened.
+        withheld: Those whose payload or keys no peer provided in some attempt. They may have arrived since.
+        unchecked: Those that have arrived but are not decoded, and how often in a row that crashed or was cut short.
     """
 
     def __init__(
@@ -99,6 +101,7 @@ class Payloads:
     ) -> None:
         self.held: set[Reveal] = set()
         self.attempted: set[Reveal] = set()
+        self.withheld: set[Reveal] = set()
         self.unchecked = Counter[Reveal]()
         self._workers = workers
         self._decoding = Turns(_TURN_SECONDS)
@@ -166,7 +169,10 @@ class Payloads:
         blocks: list[Cid] = []
         try:
             submission = await self.load(reveal, blocks)
-        except (ContentNotFoundError, KeyMissingError, CouldNotCheckError):
+        except (ContentNotFoundError, KeyMissingError):
+            self.withheld.add(reveal)
+            return
+        except CouldNotCheckError:
             return
         if not submission.fault:
             # This pin outlasts the campaign, since the contributor may be offline when the dataset is built.
@@ -219,6 +225,7 @@ class Payloads:
         return await self._decode(reveal, partial(sandboxed.inspect, self._policy, packed, reveal.item_count, keys))
 
     async def _decode(self, reveal: Reveal, call: partial[T]) -> T:
+        self.unchecked.setdefault(reveal, 0)  # the wait for a turn is this machine's own delay
         async with self._decoding.take():  # or each submission would start a process of its own
             failures = self.unchecked.pop(reveal, 0)
             try:

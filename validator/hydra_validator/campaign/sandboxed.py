@@ -109,7 +109,7 @@ class Scoring:
                     has_scored_any = True
                 else:
                     groups.append(half)
-        # Otherwise the cause may be the sponsor's inputs or this machine, for which no contributor must lose a bond.
+        # Otherwise the cause may be the sponsor's inputs or this machine, for which no contributor must lose its pay.
         if has_scored_any:
             self.unscorable.update(failed)
 

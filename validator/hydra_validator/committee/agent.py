@@ -31,7 +31,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
-from hydra_validator.committee import funds, retention
+from hydra_validator.committee import funds, resources, retention
 from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, UnsuitableJobError
 from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
@@ -54,6 +54,10 @@ _InRound = events.VoteOpened | events.ResultProposed | events.RoundSettled | eve
 T = TypeVar("T")
 Args = TypeVarTuple("Args")
 _log = logging.getLogger(__name__)
+
+
+class _OwnFailureError(UnsuitableJobError):
+    """Time ran out while this machine lacked memory or a working disk."""
 
 
 class JobAgent:
@@ -179,6 +183,7 @@ class JobAgent:
 
     async def _require_stake(self, allocation: int, bond: int) -> None:
         account = await self._watch.call(self._client.stakes.account_of, Role.VALIDATOR, self._me)
+        self._policy.check_bond(bond, account.active)
         show = self._client.currency.format
         needs = f"the job needs {show(allocation, 'up')} of this validator's stake of {show(account.active)}"
         if bond:
@@ -356,15 +361,17 @@ class JobAgent:
 
         if vote_id not in self._checks:
             target = int(end - 2 * MARGIN * (end - proposed.timestamp))
-            has_time = target - self._watch.now >= CHECK_SHARE * self._job.window
+            was_able = target - self._watch.now >= CHECK_SHARE * self._job.window
             work = partial(self._assess_then, self._judge.check, proposal_of(self._history, proposed), target)
             try:
                 check = await self._in_time(work, proposed.timestamp, deadline)
-            except UnsuitableJobError:
+            except UnsuitableJobError as error:
                 if self._stage() != proposed:
                     return
+                if isinstance(error, _OwnFailureError):
+                    was_able = False
                 check = Opinion.UNKNOWN
-            if check is Opinion.UNKNOWN and has_time and self._watch.now >= target:
+            if check is Opinion.UNKNOWN and was_able and self._watch.now >= target:
                 # A captured committee could otherwise escape every appeal, by naming an input that arrives slowly
                 # or that crashes the sandbox.
                 check = Opinion.TIMED_OUT
@@ -428,15 +435,19 @@ class JobAgent:
         `end` is asked again whenever the chain advances, since a phase can end early or become `_CANCELED`.
         """
         reason = "the window was too short"
+        is_own_failure = False
 
         def on_error(error: Exception) -> None:
-            nonlocal reason
+            nonlocal reason, is_own_failure
             if isinstance(error, UnsuitableJobError):
                 raise error
             reason = f"the window was too short, after {type(error).__name__}"  # may be published, so no paths or URLs
+            is_own_failure = resources.is_own_failure(error)
 
         async def give_up() -> NoReturn:
             await self._watch.until(lambda: self._watch.now >= end() - max(1, MARGIN * (end() - start)))
+            if is_own_failure:
+                raise _OwnFailureError(reason)
             raise UnsuitableJobError(reason)
 
         return await race(self._retry(work, on_error), give_up())

@@ -23,6 +23,8 @@ from hydra_validator.watch import Watch
 MAX_REPORT_BYTES = 32_768  # that the contract accepts
 LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
+DELIVERY_SHARE = 1 / 2
+"""The part of a window for which a voter must have tried, before it calls a download that is still running withheld."""
 H = TypeVar("H")
 
 

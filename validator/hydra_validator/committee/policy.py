@@ -8,6 +8,7 @@ from hydra_node.chain.bindings.events import AppealDecided, Appealed
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.store import EventStore
+from hydra_node.protocol.jobs.deterrence import MAX_BOND_SHARE
 from hydra_validator.committee.judge import Opinion, UnsuitableJobError
 
 YEAR_SECONDS = 365 * 86_400
@@ -35,7 +36,7 @@ def stake_cover(needed: int, active: int, allocated: int) -> StakeCover:
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The least that a job must pay, and the most that appeals may cost.
+    """The least that a job must pay, and the most that appeals and accusations may cost.
 
     Attributes:
         currency: The deployment's currency.
@@ -44,6 +45,7 @@ class Policy:
         appeal_budget: Wei per 30 days for appeals that prove no fault; None for half of the stake, plus one appeal
             against a result that is false or cannot be checked.
         storage_fee: Wei per GB and 30 days; None for `STORAGE_FEE_TOKENS`.
+        max_bond: The most wei to risk for one accusation; None for `MAX_BOND_SHARE` of the stake.
     """
 
     currency: Currency
@@ -51,6 +53,7 @@ class Policy:
     annual_return: float = 5.0
     appeal_budget: int | None = None
     storage_fee: int | None = None
+    max_bond: int | None = None
 
     def check_fee(
         self, fee: int, allocation: int, duration: int, compute_seconds: float = 0.0, stored: int = 0
@@ -70,6 +73,19 @@ class Policy:
                 f"this validator's share of the fee is {self.currency.format(fee)}",
                 expected=f"at least {self.currency.format(price, 'up')}",
                 remedy="raise --validator-fee",
+            )
+
+    def check_bond(self, bond: int, stake: int) -> None:
+        """Raise UnsuitableJobError unless a validator with `stake` wei may risk `bond` wei for an accusation.
+
+        The sponsor sets the bond, and a member must accuse whatever it finds. Declining is its only way to refuse.
+        """
+        limit = int(MAX_BOND_SHARE * stake) if self.max_bond is None else self.max_bond
+        if bond > limit:
+            raise UnsuitableJobError(
+                f"the bond of an accusation is {self.currency.format(bond, 'up')}",
+                expected=f"at most {self.currency.format(limit)}",
+                remedy="lower the job's --min-stake, or raise the validator's --max-bond",
             )
 
     def affords_appeal(self, check: Opinion, fee: int, stake: int, spent: int) -> bool:

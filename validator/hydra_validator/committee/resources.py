@@ -1,5 +1,6 @@
 """The machine that a validator needs in order to judge a job at the deployment's ceilings."""
 
+import errno
 import shutil
 
 import psutil
@@ -8,6 +9,9 @@ from hydra_node.chain.bindings.structs import Limits
 from hydra_node.chain.contracts.ceilings import USABLE_SHARE
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.errors import QuotaExceededError
+
+_OWN_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EIO, errno.EROFS)
 
 
 class MachineTooSmallError(HydraError):
@@ -34,3 +38,10 @@ def free_disk(store: BlockStore) -> int:
     free = shutil.disk_usage(store.directory).free
     quota = store.quota
     return free if quota is None else min(free, quota - store.usage().size)
+
+
+def is_own_failure(error: BaseException) -> bool:
+    """Return whether an error shows that this machine lacks memory or a working disk, whatever a peer has sent."""
+    if isinstance(error, OSError):
+        return error.errno in _OWN_ERRNOS
+    return isinstance(error, MemoryError | QuotaExceededError)

@@ -49,10 +49,6 @@ class PriorityLock:
         self._lock = asyncio.Lock()
         self._ranks: list[tuple[int, ...]] = []
 
-    def locked(self) -> bool:
-        """Return whether a task holds the lock or waits for it."""
-        return bool(self._ranks)
-
     @contextlib.asynccontextmanager
     async def hold(self, rank: tuple[int, ...]) -> AsyncIterator[None]:
         """Wait for the lock. Its holder is never interrupted."""

@@ -27,6 +27,7 @@ from hydra_node.errors import HydraError
 MAX_TYPICAL_BATCH = 256  # a larger one has hardly less padding
 TYPICAL_SAMPLES = 128  # whose lengths stand for those of the dataset
 MEASURE_SECONDS = 0.5
+_TIMED_RUNS = 5  # of a short micro-batch, since another process may interrupt any one of them
 TYPICAL_TRAINERS = 4
 COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly proportional to their work
 # Model-sized buffers of a trainer or validator: state 3, contribution 1, shards 1, results 2, checkpoint 1,
@@ -201,6 +202,33 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
         batch = np.sort(shuffled[start : start + size])
         cost += sum(bucket.cost for bucket, _ in cut(buckets, batch))
     return _highest_rate(program) * cost / len(lengths)
+
+
+def worst_step_operations(program: ProgramLayout) -> float:
+    """Bound the counted operations of any contribution, and of any step that up to `min_trainers` share.
+
+    The bound does not depend on the dataset. The sponsor's seed can put the few costliest samples into one step, and
+    the state in an accusation can select any samples at all.
+    """
+    spec = program.spec
+    buckets = program.manifest.buckets
+    longest = buckets[-1]
+    # The longest bucket holds any sample, and each batch may leave its last micro-batch almost empty.
+    batches = min(spec.global_batch, spec.min_trainers * spec.inner_steps)
+    micro_batches = batches + (spec.global_batch - batches) // longest.rows
+    # `cut` selects other buckets only if their stated cost is lower.
+    return _highest_rate(program) * longest.cost * micro_batches
+
+
+def worst_step_seconds(model: Model, samples: SampleSource) -> float:
+    """Return the time of `worst_step_operations` at the speed of one micro-batch. Call `measure` first, to warm up."""
+    program = model.program
+    sample = samples.draw_first(program.spec, 1)
+    (bucket,) = program.buckets_of(sample)
+    times: list[float] = []
+    while len(times) < _TIMED_RUNS and sum(times) < MEASURE_SECONDS / 2:
+        times.append(timeit.timeit(partial(model.gradient, sample), number=1))
+    return min(times) * worst_step_operations(program) / program.gradient_operations(bucket.length)
 
 
 def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:

@@ -30,6 +30,7 @@ from hydra_node.ipfs.errors import (
     CorruptBlockError,
     InvalidCidError,
     NotPinnedError,
+    QuotaExceededError,
     StorageError,
     TooLargeError,
 )
@@ -146,7 +147,7 @@ class BlockStore:
         used = self.usage().size
         new = sum(len(data) for path, data in files.items() if not path.exists())
         if new and used + new > quota:
-            raise StorageError(
+            raise QuotaExceededError(
                 f"writing {new} bytes would exceed the store's quota of {quota} ({used} in use)",
                 remedy="free space (hydra-node data remove) or raise the quota (hydra-node data limit)",
             )

@@ -52,6 +52,7 @@ class Allowance:
         worker: How it computes.
         speed: The operations of one CPU second on this machine.
         reserve: The seconds that are left of RESERVE_SECONDS.
+        extra_seconds: CPU seconds that every gradient may take in addition.
     """
 
     spec: TrainingSpec
@@ -59,6 +60,7 @@ class Allowance:
     worker: WorkerOptions
     speed: float
     reserve: float = field(default_factory=lambda: RESERVE_SECONDS)
+    extra_seconds: float = 0.0
     _used_buckets: set[int] = field(default_factory=set)
 
     @property
@@ -79,7 +81,7 @@ class Allowance:
 
         # A graph's first run quantizes the frozen weights.
         first_run = self.spec.frozen_bytes / _SLOWEST_LOADING + (0 if is_on_cpu else COMPILE_SECONDS)
-        return self.reserve + running + first_run * len(set(buckets) - self._used_buckets)
+        return self.reserve + self.extra_seconds + running + first_run * len(set(buckets) - self._used_buckets)
 
     def charge(self, buckets: Sequence[int], spent: float) -> None:
         """Note that such a gradient took `spent` CPU seconds."""

@@ -25,6 +25,8 @@ REPLAYS_PER_PENALTY = Fraction(3, 2)
 """How many of a trainer's contributions each member draws while the trainer earns one penalty."""
 EXPOSURE_SHARE = Fraction(1, 4)
 """The part of the penalty that a trainer may have certified while the replay of that work could still be running."""
+MAX_BOND_SHARE = Fraction(1, 4)
+"""The part of its own stake that a validator risks for one accusation, unless its operator sets another limit."""
 
 
 def penalty(stake: int) -> Fraction:

@@ -17,6 +17,7 @@ RELAYED_SHARE = 0.3  # of the traffic between homes: hole punching fails for abo
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
+REPLAY_SHARE = 1 / 2  # of a window, for the replay of one accusation
 
 _BACKLOG_BYTES = 1 << 30
 _MIN_BACKLOG_STEPS, _MAX_BACKLOG_STEPS = 4, 64
@@ -162,6 +163,11 @@ def shortest_window(spec: TrainingSpec, samples_per_s: float, input_bytes: int, 
     # A committee may certify every step by itself, and the download of every segment may be held up.
     delays = math.ceil(spec.steps / PARALLEL_SEGMENTS) * clock.delay_seconds
     return audit_window(spec, samples_per_s) + math.ceil(input_bytes / clock.link_speed + delays)
+
+
+def replay_window(worst_step_seconds: float) -> int:
+    """Return the shortest window, in seconds, in which a validator can judge an accusation of the costliest step."""
+    return math.ceil(worst_step_seconds / REPLAY_SHARE)
 
 
 def with_margin(seconds: int, limit: int) -> int:

@@ -76,7 +76,8 @@ class JobSandbox:
         is_closed: Whether `close` was called. Calls then raise `concurrent.futures.CancelledError`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, extra_seconds: float = 0.0) -> None:
+        self._extra_seconds = extra_seconds  # see `Allowance`
         self.cpu_seconds = 0.0
         self.is_closed = False
         self._job: _Job | None = None
@@ -219,7 +220,7 @@ class JobSandbox:
         profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
         job.vectors = 0
 
-        allowance = Allowance(job.spec, summary, worker, speed)
+        allowance = Allowance(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
         limits = _limits(job, allowance)
         if worker.device != CPU:
             limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)

@@ -25,6 +25,7 @@ from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.jobs.accusations import Charge
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
 from hydra_node.protocol.jobs.job import checkpoint_limit, load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, protocol_of
@@ -58,9 +59,9 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class FalseStep:
-    """A certified step that a replay refutes, with the offence of each culprit by wallet."""
+    """The `charge` against a certified step that a replay refutes, and the offence of each culprit by wallet."""
 
-    step: SignedStep
+    charge: Charge
     culprits: Mapping[str, Offence]
 
 
@@ -215,7 +216,8 @@ def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[Sig
     step = next(steps)
     verdict = replay(certified.model, certified.samples, state, step)
     if verdict.culprits:
-        return FalseStep(step, {certified.wallets[peer]: offence for peer, offence in verdict.culprits.items()})
+        culprits = {certified.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
+        return FalseStep(Charge.of(step, verdict.culprits), culprits)
     assert verdict.result is not None
     state.apply(verdict.result, sampler_after(certified.model.program.spec, state, step.record))
     return None

@@ -46,6 +46,7 @@ class JobPlan(NamedTuple):
         micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
         samples_per_s: Throughput of one core of this machine.
+        worst_step_seconds: The time that this core needs for the costliest step that the program allows.
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
@@ -57,6 +58,7 @@ class JobPlan(NamedTuple):
     micro_batch: int
     examples: Samples
     samples_per_s: float
+    worst_step_seconds: float
     input_bytes: int
     working_bytes: int
     has_rounded_weights: bool
@@ -261,6 +263,7 @@ def finalize(
         micro_batch=program.manifest.micro_batch,
         examples=train.draw_first(spec, 32),
         samples_per_s=speed,
+        worst_step_seconds=profiler.worst_step_seconds(model, train),
         input_bytes=input_bytes(ipfs, spec),
         working_bytes=profiler.working_bytes(model.program),
         has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),

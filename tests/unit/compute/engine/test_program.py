@@ -26,6 +26,7 @@ from hydra_node.compute.engine.profiler import (
     measure,
     state_bytes,
     working_bytes,
+    worst_step_operations,
 )
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
@@ -119,6 +120,17 @@ def test_no_stated_cost_hides_the_work_of_a_contribution_from_a_validator(long_c
     for share in (texts(4), texts(4, 4), texts(4, 4, 4)):
         spent = sum(program.graphs[batch.bucket].gradient.operations for batch in program.micro_batches(share))
         assert spent <= round(step_operations)
+
+
+@pytest.mark.parametrize("long_cost", [1, 11, 1000])
+def test_no_choice_of_samples_or_shares_exceeds_the_worst_step(long_cost: int) -> None:
+    program = with_buckets(Bucket(length=4, rows=3, cost=12), Bucket(length=8, rows=2, cost=long_cost))
+    program = with_spec(program, global_batch=4, min_trainers=2)
+    for lengths, first in itertools.product(itertools.product((4, 8), repeat=4), (1, 2, 3)):
+        selected = program.buckets_of(texts(*lengths[:first])) + program.buckets_of(texts(*lengths[first:]))
+        assert sum(program.gradient_operations(each.length) for each in selected) <= round(
+            worst_step_operations(program)
+        )
 
 
 def test_a_graph_that_only_large_batches_select_lowers_the_measured_speed(monkeypatch: pytest.MonkeyPatch) -> None:

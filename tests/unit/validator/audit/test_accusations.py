@@ -1,6 +1,7 @@
 """An accusation convicts those who signed something false in this job, whatever its author has put in the file."""
 
 import itertools
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -80,6 +81,7 @@ def test_changing_a_true_record_convicts_nobody(job: RecordedJob, changes: dict[
     step = job.restart().step()
     forged = SignedStep(structs.replace(step.record, **changes), step.signed.chunks)
     assert not job.judge(job.accuse(forged, step.before)).culprits
+    assert not job.judge(job.accuse(forged, step.before, ANN, BEN, EVE)).culprits
 
 
 def test_an_owner_answers_only_for_the_chunks_that_it_signed(job: RecordedJob) -> None:
@@ -108,7 +110,8 @@ def test_a_malformed_file_is_dismissed(job: RecordedJob) -> None:
 @pytest.mark.parametrize("depth", [1, 5000])
 def test_padding_is_refused_whether_or_not_the_stack_could_hold_it(job: RecordedJob, depth: int) -> None:
     step = job.restart().step({EVE: negated})
-    header, state = msgpack.encode(step.signed, order="deterministic"), bytes(step.before.to_bytes())
+    header = msgpack.encode(accusations.Charge(step.signed), order="deterministic")
+    state = bytes(step.before.to_bytes())
     padded_header = bytes([header[0] + 1]) + header[1:] + b"\xa1x" + b"\x91" * depth + b"\x00"
     size = int.from_bytes(state[:8], "little")
     index = state[8 : 8 + size].replace(b'"dtype"', b'"x": ' + b"[" * depth + b"]" * depth + b', "dtype"', 1)
@@ -157,3 +160,33 @@ def test_an_unavailable_file_is_no_judgment(job: RecordedJob) -> None:
     job.restart()
     with pytest.raises(ContentNotFoundError):
         job.judge(job.accuse_file(str(cid_of(b"withheld"))))
+
+
+def test_only_the_accused_contributions_are_judged(job: RecordedJob) -> None:
+    step = job.restart().step({BEN: negated, EVE: negated})
+    assert job.judge(job.accuse(step.signed, step.before, EVE)).culprits == {wallet_of(EVE): Offence.GRADIENT}
+    assert not job.judge(job.accuse(step.signed, step.before, ANN, "a stranger")).culprits
+
+
+def test_a_false_sum_is_charged_as_a_whole_step(job: RecordedJob) -> None:
+    swarm = job.restart()
+    step = swarm.step(false_sums=[EVE])
+    charge = accusations.Charge.of(step.signed, swarm.culprits(step))
+    assert job.judge(job.accuse(step.signed, step.before, *charge.contributors)).culprits == {
+        wallet_of(EVE): Offence.SUM
+    }
+
+
+@pytest.mark.parametrize("named", [(), (EVE,)], ids=["the step", "the contribution"])
+def test_a_wrong_number_of_samples_convicts_without_a_replay(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, named: tuple[str, ...]
+) -> None:
+    step = job.restart().step({EVE: lambda claim: replace(claim, samples=5)})
+    monkeypatch.setattr("hydra_node.protocol.jobs.replay.contribution", None)
+    assert job.judge(job.accuse(step.signed, step.before, *named)).culprits == {wallet_of(EVE): Offence.SAMPLES}
+
+
+def test_a_slashed_trainers_wrong_number_shields_nobody(job: RecordedJob) -> None:
+    step = job.restart().step({BEN: lambda claim: replace(claim, samples=5), EVE: negated})
+    job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(BEN), slashed=1000)
+    assert job.judge(job.accuse(step.signed, step.before)).culprits == {wallet_of(EVE): Offence.GRADIENT}

@@ -2,10 +2,11 @@
 
 import asyncio
 import contextlib
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import numpy as np
 import pytest
@@ -18,15 +19,17 @@ from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Finding, Holdings
-from hydra_validator.committee.judge import MAX_REPORT_BYTES
+from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult
 from hydra_validator.committee.workers import PriorityLock
-from tests.support.sandbox import crash_in
+from tests.support.sandbox import crash_in, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, negated, wallet_of
 
@@ -246,6 +249,92 @@ async def test_a_full_disk_burns_no_bond(job: RecordedJob) -> None:
     round_ = await job.open_round()
     await round_.gather()
     assert not (await job.result(round_, vote_of(round_, (QUORUM, round_.holdings())))).penalties
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("effect", ["hang", "fail_to_allocate", "crash"])
+async def test_a_replay_that_fails_here_burns_no_bond_but_a_withheld_file_does(job: RecordedJob, effect: str) -> None:
+    false = job.restart().step({EVE: negated})
+    job.accuse(false.signed, false.before)
+    job.accuse_file(WITHHELD)
+    await job.bench.compute("sabotage", partial(plant, "hydra_node.protocol.jobs.accusations.judge", "", effect))
+    if effect == "hang":
+        job.bench._replay_limits = job.bench._replay_limits._replace(seconds=0.2)
+    round_ = await job.open_round()
+    await round_.gather()
+    for by_jury in (False, True):
+        result = await job.result(round_, vote_of(round_, (QUORUM, round_.holdings()), by_jury=by_jury))
+        assert result.penalties == [1 << 160]
+
+
+@pytest.mark.slow
+async def test_outsiders_can_waste_the_time_of_only_one_replay_between_votes(job: RecordedJob) -> None:
+    job.history.emit(Accepted, job_id=JOB_ID, validator=wallet_of("member"), draw=0, weight=1, allocation=1)
+    bench, step = job.bench, job.restart().step()
+    first = job.accuse(step.signed, step.before)
+    second, by_member = (job.accuse_file(first.cid, name) for name in ("another wallet", "member"))
+    await bench.compute("sabotage", partial(plant, "hydra_node.protocol.jobs.accusations.judge", "", "hang"))
+    bench._replay_limits = bench._replay_limits._replace(seconds=0.2)
+    with pytest.raises(CouldNotCheckError, match="took more than"):
+        await bench.judgment(first, in_vote=False)
+    with pytest.raises(CouldNotCheckError, match="waits for the next vote"):
+        await bench.judgment(second, in_vote=False)
+    assert not bench.is_postponed(by_member)
+
+
+@pytest.mark.parametrize(("seconds", "is_withheld"), [(29, False), (30, True)])
+async def test_a_running_download_is_withheld_only_after_half_a_window(
+    job: RecordedJob, seconds: int, is_withheld: bool
+) -> None:
+    swarm, services = job.restart(), job.bench.services
+    job.certify(swarm, swarm.train(1), WITHHELD)
+    job.accuse_file(WITHHELD)
+    deadline = asyncio.Event()
+
+    async def trickle(_cid: Cid, timeout: float) -> None:
+        services.watch.now = seconds
+        deadline.set()
+        await asyncio.Event().wait()
+
+    services.host.fetch.side_effect = trickle  # type: ignore[attr-defined]
+    round_ = await job.open_round()
+    await race(round_.gather(), deadline.wait())
+    assert (round_.holdings().dismisses(0), round_.holdings().segments == 0) == (is_withheld, is_withheld)
+
+
+@pytest.mark.parametrize(
+    ("error", "segments"), [(OSError(errno.ENOSPC, "full"), 1), (MemoryError(), 1), (ContentNotFoundError("gone"), 0)]
+)
+async def test_a_voters_own_failure_cuts_no_pay(job: RecordedJob, error: Exception, segments: int) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1), WITHHELD)
+    job.bench.services.host.fetch.side_effect = error  # type: ignore[attr-defined]
+    round_ = await job.open_round()
+    await round_.gather()
+    assert round_.holdings().segments == segments
+
+
+@pytest.mark.slow
+async def test_a_validator_whose_sandbox_fails_doubts_only_a_false_pay_or_a_penalty(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("hydra_validator.audit.judge.job_state", lambda *_: Mock(validator_fee=1))
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    round_ = await job.open_round()
+    true = await job.result(round_)
+    judge = TrainingJudge(job.bench.services, JOB_ID)
+    judge._bench = job.bench
+
+    async def opinion(result: Result) -> Opinion:
+        await job.bench.compute("sabotage", partial(crash_in, "hydra_validator.audit.sandboxed.checkpoint_buffers"))
+        return await judge._check(ProposedResult(vote_of(round_), result))
+
+    assert await opinion(replace(true, root=bytes(32))) is Opinion.FALSE
+    assert await opinion(true) is Opinion.UNKNOWN
+    with pytest.raises(CouldNotCheckError):  # the agent tries again, and appeals in the end
+        await opinion(replace(true, penalties=[conviction(0, ANN)]))
+    job.bench._sandbox.close(reuse=False)
 
 
 async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_others(job: RecordedJob) -> None:

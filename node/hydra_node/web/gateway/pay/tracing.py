@@ -30,6 +30,12 @@ from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepE
 from hydra_node.web.gateway.pay.ledger import Ledger, Unchecked
 from hydra_node.web.gateway.protocol import result_digest
 
+EXTRA_SECONDS = 86_400.0
+"""Beyond a trainer's limit for a micro-batch, or a lie about a sample that is slower than counted could not be traced.
+
+Only a conviction is traced, so validators have already finished the same computation.
+"""
+
 
 def parameters_digest(parameters: Vector) -> bytes:
     """Return the part of `inputs_digest` that all micro-batches of a gradient share."""
@@ -72,10 +78,10 @@ def trace(ipfs: IpfsClient, ledger: Ledger, job: StoredJob, peer: str, cid: str)
     """
     try:
         evidence = read_evidence(ipfs, cid, evidence_limit(job.spec))
-        with JobSandbox() as sandbox:
+        with JobSandbox(extra_seconds=EXTRA_SECONDS) as sandbox:
             model, samples = sandbox.open(ipfs, job.spec, WorkerOptions())
-            step, state = parse_evidence(evidence, model)
-            record = step.record
+            charge, state = parse_evidence(evidence, model)
+            record = charge.step.record
             sampler_after(job.spec, state, record)  # bounds the work
             results = ledger.unchecked(job.job_id, record.step)
             if not results or peer not in record.ranges:
