@@ -143,7 +143,7 @@ install: $(NODE) $(BROWNIE) ## Hydra, the test tools, Ganache and brownie (TORCH
 define install_torch
 	@$(1)/bin/python $(PIP_INSTALL) -c $(LOCK) --no-deps --no-index torch 2>/dev/null || \
 		{ $(1)/bin/python $(PIP_INSTALL) -c $(LOCK) uv && \
-		$(1)/bin/uv pip install --python $(1)/bin/python -c $(LOCK) --no-deps --torch-backend $(TORCH) torch; } || \
+		$(1)/bin/uv pip install --python $(1)/bin/python -c $(LOCK) --compile-bytecode --no-deps --torch-backend $(TORCH) torch; } || \
 		$(if $(filter cpu,$(TORCH)),echo "found no CPU build of torch; pip takes its default (3 GB on Linux)",exit 2)
 endef
 
@@ -197,7 +197,7 @@ $(REHEARSAL)/.installed: $(DEV) scripts/wine.sh $(wildcard $(shell git ls-files 
 	scripts/wine.sh $(@D)/windows $(@D)/dist/*.whl
 	@touch $@
 
-install_wheel = $(VENV)/bin/uv pip install --quiet --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \
+install_wheel = $(VENV)/bin/uv pip install --quiet --compile-bytecode --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \
 	"$$(echo $(REHEARSAL)/dist/*.whl)$(2)"
 
 $(REHEARSAL)/%/.torch: | $(PY)

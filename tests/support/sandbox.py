@@ -14,7 +14,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.system.sandbox import confinement
 from tests.support.paths import ROOT
+
+confinement.PACKAGES.add("tests")  # or no sandbox could import these functions
 
 CONFIG_BOMB = {"model_type": "hiera", "embed_dim_multiplier": 10**4000 - 1, "depths": [1] * 200_000}
 """transformers raises the multiplier to the power of the number of depths, and holds the GIL meanwhile."""

@@ -7,6 +7,8 @@ from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
 from hydra_node.events import Listener
 from hydra_node.system import extras
+from hydra_node.system.sandbox import confinement
+from hydra_node.system.sandbox.confinement import Reach
 from hydra_validator import validator
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
@@ -57,6 +59,8 @@ def run(
     policy = Policy(chain.currency, wei(hourly_fee), annual_return, wei(appeal_budget), wei(storage_fee), wei(max_bond))
     if ray:
         pieces.connect(ray)
+    if shortfall := confinement.shortfall(Reach.CLUSTER if ray else Reach.of(device)):
+        session.note(f"warning: {shortfall}")
     total = confirm_stake(session, chain, Role.VALIDATOR, stake)
 
     async def work(report: Listener) -> None:

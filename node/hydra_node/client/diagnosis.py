@@ -31,13 +31,17 @@ from hydra_node.p2p.nat.hole_punching import seems_symmetric
 from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.system import extras, terminal
+from hydra_node.system import allocator, extras, terminal
+from hydra_node.system.sandbox import confinement
+from hydra_node.system.sandbox.confinement import Grant, Reach
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
 
 MIN_FREE_BYTES = 2 * 10**9
 MAX_CLOCK_SKEW = 120
 CHECK_SECONDS = 10.0
 MIN_GAS = 1_000_000
 """Gas for about ten transactions."""
+_SANDBOX_LIMITS = CallLimits(seconds=1800, memory=4 * 10**9)  # a driver compiles the whole self-test
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +65,7 @@ def diagnose(session: Session) -> list[Finding]:
     findings = [
         run_check("disk", lambda: check_disk(config.data_dir or config.home)),
         run_check("arithmetic", check_arithmetic),
+        run_check("sandbox", check_sandbox),
         *check_devices(),
         run_check("keys", lambda: check_keys(session.keystore)),
     ]
@@ -104,6 +109,17 @@ def check_arithmetic() -> str:
     return f"the CPU passes the self-test of version {graph.VERSION}; {_format_speed(devices.speed('cpu'))} per thread"
 
 
+def check_sandbox() -> str:
+    """Check that a sandbox starts, and say how far it is confined. Jobs run even where it is not."""
+    try:
+        call_once(partial(allocator.release_freed_memory), _SANDBOX_LIMITS)  # any call will do
+    except CouldNotCheckError as error:
+        raise HydraError(f"this machine cannot run a sandbox: {error.what}", remedy=error.remedy) from error
+    if shortfall := confinement.shortfall():
+        return f"warning: {shortfall}"
+    return "Landlock and seccomp keep jobs from your files, your processes and the network"
+
+
 def check_devices() -> list[Finding]:
     """List each OpenCL device with its driver, verdict and speed. None is a problem, since the CPU can do all work."""
     if not extras.installed(extras.Extra.GPU):
@@ -114,10 +130,19 @@ def check_devices() -> list[Finding]:
         return [Finding("opencl", str(error))]
     findings = []
     for verdict in verdicts:
-        passed = f"passes the self-test; {_format_speed(verdict.speed)}"
-        outcome = f"will not be used: {verdict.fault}" if verdict.fault else passed
+        fault = verdict.fault or _fault_in_sandbox(verdict.device)
+        passed = f"passes the self-test; {_format_speed(verdict.speed)}; {confinement.shortfall(Reach.OPENCL)}"
+        outcome = f"will not be used: {fault}" if fault else passed
         findings.append(Finding(verdict.device, f"{verdict.description} {outcome}"))
     return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
+
+
+def _fault_in_sandbox(device: str) -> str:
+    try:
+        fault = call_once(partial(devices.fault_of, device), _SANDBOX_LIMITS, Grant(Reach.OPENCL))
+    except CouldNotCheckError as error:
+        fault = error.what
+    return fault and f"its driver does not work in the sandbox that jobs run in ({fault})"
 
 
 def _format_speed(multiply_adds: float) -> str:

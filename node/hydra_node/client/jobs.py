@@ -253,8 +253,6 @@ def export_model(session: Session, number: int, path: Path, planned: bytes | Non
             async with Node(session).guest(client) as host:
                 trained = await export.find_model(client, host.ipfs, number)
                 trained = trained._replace(is_own=trained.spec.digest() == planned)
-                if not trained.is_own:
-                    export.start_rebuilder(trained.spec)
                 outcome = records.load_outcome(home, str(trained.checkpoint))
                 metrics = evaluations.load(home, str(trained.checkpoint))
                 what = f"job {number}'s dataset, whose license the card states,"

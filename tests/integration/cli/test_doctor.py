@@ -54,6 +54,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
     assert [item["check"] for item in items(done.stdout)] == [
         "disk",
         "arithmetic",
+        "sandbox",
         "opencl",
         "keys",
         "chain",

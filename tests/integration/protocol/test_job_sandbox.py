@@ -126,12 +126,13 @@ def test_a_machine_that_sleeps_keeps_its_job(ipfs: IpfsClient, program: Program,
 
 
 @pytest.mark.slow
-async def test_closing_ends_a_call(ipfs: IpfsClient, program: Program, sandbox: JobSandbox, tmp_path: Path) -> None:
+async def test_closing_ends_a_call(ipfs: IpfsClient, program: Program, sandbox: JobSandbox) -> None:
     sandbox.open(ipfs, program.spec, WorkerOptions())
     child = child_of(sandbox)
+    marker = Path(sandbox.read(partial(hostile.environment))["NUMBA_CACHE_DIR"], "x")
     with ThreadPoolExecutor(1) as thread:
-        hanging = thread.submit(sandbox.read, partial(hostile.hang_after_creating, str(tmp_path / "x")))
-        await eventually((tmp_path / "x").exists, "the hang")
+        hanging = thread.submit(sandbox.read, partial(hostile.hang_after_creating, str(marker)))
+        await eventually(marker.exists, "the hang")
         sandbox.close()
         assert not child.is_running()
         assert isinstance(hanging.exception(), CancelledError)

@@ -16,6 +16,7 @@ import pytest
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import process, wire
+from hydra_node.system.sandbox.confinement import NOTHING, Grant
 from hydra_node.system.sandbox.process import CallLimits, Clock, CouldNotCheckError, Sandbox
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
@@ -57,11 +58,11 @@ async def test_an_idle_child_ends_by_itself(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Path) -> None:
-    with Sandbox() as sandbox:
+    with Sandbox(Grant(folder=tmp_path)) as sandbox:
         child = await sandbox.call(partial(hostile.process_id), AMPLE)
         with pytest.raises(UnsupportedModelError, match="too odd; choose another"):
             await sandbox.call(partial(hostile.reject, "too odd"), AMPLE)
-    with Sandbox() as sandbox:
+    with Sandbox(Grant(folder=tmp_path)) as sandbox:
         assert await sandbox.call(partial(hostile.process_id), AMPLE) == child
         hanging = asyncio.create_task(sandbox.call(partial(hostile.hang_after_creating, str(tmp_path / "x")), AMPLE))
         await eventually((tmp_path / "x").exists, "the hang")
@@ -73,14 +74,14 @@ async def test_a_verdict_keeps_the_child_and_canceling_replaces_it(tmp_path: Pat
 def test_at_most_one_child_starts_in_advance_and_it_takes_the_next_call() -> None:
     before = set(psutil.Process().children())
     for _ in range(2):
-        process.start_in_advance(hostile.__name__)
+        process.start_in_advance(NOTHING, hostile.__name__)
     [started] = set(psutil.Process().children()) - before
     process.call_once(partial(hostile.process_id), AMPLE)
     assert not started.is_running()
 
 
 def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("HYDRA_PASSWORD", "HYDRA_PASSWORD_FILE", "HYDRA_RPC", "HF_TOKEN"):
+    for name in ("HYDRA_PASSWORD", "HYDRA_PASSWORD_FILE", "HYDRA_RPC", "HF_TOKEN", "RAY_AUTH_TOKEN", "TORCH_KEY"):
         monkeypatch.setenv(name, "secret")
     assert "secret" not in process.call_once(partial(hostile.environment), AMPLE).values()
 
@@ -121,11 +122,12 @@ def test_a_reply_can_name_only_an_error() -> None:
 @pytest.mark.skipif(sys.platform == "darwin", reason="there, a busy orphan lives until its time limit")
 async def test_a_hung_child_dies_with_its_killed_parent(tmp_path: Path) -> None:
     program = f"""
-import functools, sys
+import functools, pathlib, sys
 sys.path.append({str(ROOT)!r})
-from hydra_node.system.sandbox.process import CallLimits, call_once
+from hydra_node.system.sandbox.process import CallLimits, Grant, call_once
 from tests.support.sandbox import hang_after_creating
-call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31))
+grant = Grant(folder=pathlib.Path(sys.argv[1]).parent)
+call_once(functools.partial(hang_after_creating, sys.argv[1]), CallLimits(300, 2**31), grant)
 """
     with spawn(python_command("-c", program, str(tmp_path / "x"))) as parent:
         try:

@@ -73,7 +73,7 @@ class TrainingJudge(Judge):
         bench = await self._load()
         if job_state(self._client.history, self.job_id).started_at:
             return 0.0  # a juror needs the model only for accusations
-        self._samples_per_s = await workbench.assess(self.services, bench.setting, bench.terms, self._loading)
+        self._samples_per_s = await workbench.assess(bench, self._loading)
         # The stored blocks count, since a manifest can understate its size.
         inputs = [Cid.parse(cid) for cid in (bench.spec.dataset, bench.spec.program)]
         sizes = await asyncio.to_thread(self.services.host.store.present_sizes, inputs)

@@ -27,7 +27,8 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
-from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.piped import PipedClient
 from hydra_node.protocol.jobs import accusations, estimate
 from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.protocol.jobs.job import TrainingJob
@@ -55,7 +56,6 @@ class Setting(NamedTuple):
     job_id: int
     spec: TrainingSpec
     terms: bytes
-    store: StoreAccess
     device: str
     journal: str
     tag: str
@@ -109,7 +109,7 @@ def rehearse(setting: Setting, window: int) -> tuple[float, float]:
     Raises:
         HydraError: An input is invalid, or this machine is too small, or no machine could keep the `window`.
     """
-    with setting.store.connect() as ipfs:
+    with PipedClient() as ipfs:
         job = _open_job(ipfs, setting)
         operations = max(1.0, _mean_operations(ipfs, job))
         _check_window(job.spec, MAX_OPERATIONS_PER_SECOND / operations, window)
@@ -120,7 +120,7 @@ def rehearse(setting: Setting, window: int) -> tuple[float, float]:
 @functools.lru_cache(maxsize=1)
 def _open_program(setting: Setting) -> Program:
     """Checking and planning the graphs takes seconds, and the child that has tried a job usually goes on with it."""
-    return open_program(setting.store.connect(), setting.spec)
+    return open_program(PipedClient(), setting.spec)
 
 
 def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
@@ -185,7 +185,7 @@ class _Loaded:
 
 @functools.lru_cache(maxsize=1)
 def _load(setting: Setting) -> _Loaded:
-    ipfs = setting.store.connect()
+    ipfs = PipedClient()
     job = _open_job(ipfs, setting)
     return _Loaded(ipfs, job, setting.device, Journal(Path(setting.journal)))
 

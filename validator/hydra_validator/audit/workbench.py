@@ -17,12 +17,14 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
+from hydra_node.compute.kernels import compile_kernels
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageError
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
 from hydra_node.protocol.jobs.accusations import Judgment
@@ -32,6 +34,7 @@ from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
+from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
 from hydra_validator.audit import sandboxed
 from hydra_validator.committee.files import read_chunks
@@ -80,8 +83,11 @@ def fetch_inputs(services: Services, job_id: int, spec: TrainingSpec) -> None:
     pin_inputs(services.host.ipfs, spec, input_tag(job_id))
 
 
-async def assess(services: Services, setting: sandboxed.Setting, terms: TrainingTerms, thread: Executor) -> float:
+async def assess(bench: "Workbench", thread: Executor) -> float:
     """Try a job before accepting it, and return this machine's samples per second. Downloads block `thread`."""
+    services = bench.services
+    setting = bench.setting
+    terms = bench.terms
     job_id = setting.job_id
     spec = setting.spec
     workers = services.workers
@@ -92,7 +98,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
         ceilings = await loop.run_in_executor(thread, lambda: services.watch.client.ceilings)
         size = await loop.run_in_executor(thread, input_bytes, services.host.ipfs, spec)
         estimate.check_ceilings(ceilings, spec, size)
-        start_in_advance(sandboxed.__name__)
+        start_in_advance(bench.grant, sandboxed.__name__)
         await loop.run_in_executor(thread, fetch_inputs, services, job_id, spec)
         if spec.steps * spec.global_batch * terms.rate_per_sample > state.reward - state.validator_fee:
             raise UnsuitableJobError("the reward does not cover the pay for all samples")
@@ -102,7 +108,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             memory = _DECODED_SIZE * min(size, PROGRAM_EXTRA_BYTES)
             limits = workers.limits(memory / _SLOWEST_LOADING, memory)
             call = partial(sandboxed.working_bytes, setting)
-            working = await workers.run(f"the graphs of job {job_id}", call, limits)
+            working = await workers.run(f"the graphs of job {job_id}", call, limits, bench.grant)
             estimate.check_ceilings(ceilings, spec, 0, working)
 
             memory += state_bytes(spec) + working
@@ -110,7 +116,7 @@ async def assess(services: Services, setting: sandboxed.Setting, terms: Training
             limits = workers.limits(min(seconds, state.window), memory)
             rehearsal = partial(sandboxed.rehearse, setting, state.window)
             subject = f"the model and the samples of job {job_id}"
-            samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits)
+            samples_per_s, worst_step_seconds = await workers.run(subject, rehearsal, limits, bench.grant)
 
     clock = pace.clock_of(services.watch.client.deployment.chain_id)
     needed = estimate.shortest_window(spec, samples_per_s, size, clock)
@@ -149,6 +155,7 @@ class Workbench:
         tag: The prefix of the pins that are deleted when the job ends.
         protocol: The name under which the job's journals are served.
         setting: The first argument of the functions in `sandboxed`.
+        grant: What its sandboxes may reach: its blocks, and the folder with its journal and its saved steps.
     """
 
     def __init__(self, services: Services, job_id: int, spec: TrainingSpec, terms: TrainingTerms, window: int) -> None:
@@ -167,14 +174,16 @@ class Workbench:
             job_id=job_id,
             spec=spec,
             terms=msgspec.json.encode(terms),
-            store=services.host.ipfs.access,
             device=services.device,
             journal=str(self.journal.folder.absolute()),
             tag=self.tag,
         )
+        self._blocks = BlockService(services.host.ipfs, self.tag)
+        self._blocks.allow(spec.program, spec.dataset)
+        self.grant = Grant(Reach.of(services.device), self.journal.folder.parent, self._blocks.serve, compile_kernels)
         self._limits = services.workers.limits(window)  # which suffices for a step
-        self._sandbox = Sandbox()
-        self._follower_sandbox = Sandbox()
+        self._sandbox = Sandbox(self.grant)
+        self._follower_sandbox = Sandbox(self.grant)
         self._has_inputs = False
         self._judgments: dict[tuple[int, str], Judgment] = {}
         self._delivered: set[tuple[int, str]] = set()
@@ -248,6 +257,8 @@ class Workbench:
             await self._keep(accused.cid, limit, accusation_tag(accused), spare_bytes=SPARE_STATES * limit)
         except INVALID_CONTENT:
             self._judgments[key] = Judgment()
+        else:
+            self._blocks.allow(accused.cid)
         self._delivered.add(key)
 
     def has_judged(self, accused: Accused) -> bool:

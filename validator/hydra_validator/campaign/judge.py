@@ -268,16 +268,25 @@ class CampaignJudge(Judge):
                 scoring = await self._open_reference(policy)
                 for cid in (terms.spec_cid, policy.reference):
                     await self._keep(Cid.parse(cid))
-                payloads = Payloads(host, self.services.keys, self.job_id, policy, stall, workers=scoring.workers)
+                payloads = Payloads(
+                    host,
+                    self.services.keys,
+                    self.job_id,
+                    policy,
+                    stall,
+                    workers=scoring.workers,
+                    grant=scoring.campaign.grant,
+                )
                 self._loaded = _Campaign(policy, payloads, scoring)
             return self._loaded
 
     async def _open_reference(self, policy: CampaignPolicy) -> Scoring:
         workers = self.services.workers
-        files = sandboxed.CampaignFiles(policy, self._host.ipfs.access, self.services.cluster)
-        call = partial(sandboxed.count_reference, files)
+        files = sandboxed.CampaignFiles.of(policy, self._host.ipfs, self.services.cluster)
+        call = partial(sandboxed.count_reference, policy)
+        limits = workers.limits(seconds=0, memory=0)
         async with workers.paid() if self._job.started_at else workers.trial():
-            count = await workers.run(f"the reference of job {self.job_id}", call, workers.limits(seconds=0, memory=0))
+            count = await workers.run(f"the reference of job {self.job_id}", call, limits, files.grant)
         return Scoring(workers, self.job_id, files, count)
 
     async def _fetch_models(self, policy: CampaignPolicy) -> None:

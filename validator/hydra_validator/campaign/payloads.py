@@ -26,6 +26,7 @@ from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_l
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Standing
+from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
@@ -98,12 +99,14 @@ class Payloads:
         stall_seconds: float,
         *,
         workers: Workers,
+        grant: Grant,
     ) -> None:
         self.held: set[Reveal] = set()
         self.attempted: set[Reveal] = set()
         self.withheld: set[Reveal] = set()
         self.unchecked = Counter[Reveal]()
         self._workers = workers
+        self._grant = grant
         self._decoding = Turns(_TURN_SECONDS)
         self._host = host
         self._keys = keys
@@ -230,7 +233,7 @@ class Payloads:
             failures = self.unchecked.pop(reveal, 0)
             try:
                 return await self._workers.run(
-                    f"submission {reveal.id}", call, CallLimits(DECODING_SECONDS, BASE_BYTES)
+                    f"submission {reveal.id}", call, CallLimits(DECODING_SECONDS, BASE_BYTES), self._grant
                 )
             except (CouldNotCheckError, asyncio.CancelledError):
                 self.unchecked[reveal] = failures + 1

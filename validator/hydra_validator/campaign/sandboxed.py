@@ -8,19 +8,23 @@ import hashlib
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Any, NamedTuple, Self
 
+from hydra_node.compute.kernels import compile_kernels
 from hydra_node.datasets import items, merkle, sealing
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
+from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee.workers import Workers
+from hydra_validator.scoring import alignment, linalg
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
 
@@ -29,11 +33,30 @@ TIME_MARGIN = 10  # a busy machine may take this many times the estimate
 
 
 class CampaignFiles(NamedTuple):
-    """A campaign's policy, the store that holds its files, and the address of a Ray cluster or ""."""
+    """A campaign's policy, the blocks that its sandboxes may read, and the address of a Ray cluster or ""."""
 
     policy: CampaignPolicy
-    store: StoreAccess
+    blocks: BlockService
     cluster: str
+
+    @classmethod
+    def of(cls, policy: CampaignPolicy, ipfs: IpfsClient, cluster: str) -> Self:
+        """Return the files that a policy names: its reference and its models."""
+        blocks = BlockService(ipfs)
+        blocks.allow(policy.reference)
+        for model in policy.models.values():
+            blocks.allow(*model.files.values())
+        return cls(policy, blocks, cluster)
+
+    @property
+    def grant(self) -> Grant:
+        """What the campaign's sandboxes may reach."""
+        return Grant(serve=self.blocks.serve, kernels=_compile_kernels)
+
+
+@cache
+def _compile_kernels() -> list[Any]:
+    return [*compile_kernels(), *linalg.compile_kernels(), *alignment.compile_kernels()]
 
 
 class StoredSubmission(NamedTuple):
@@ -82,7 +105,7 @@ class Scoring:
         limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds, needs.memory_bytes)
         async with self.workers.trial(needs.memory_bytes):
             subject = f"the models and the reference of job {self.job_id}"
-            return await self.workers.run(subject, partial(rehearse, self.campaign), limits)
+            return await self.workers.run(subject, partial(rehearse, self.campaign.policy), limits, self.campaign.grant)
 
     async def score(self, submissions: list[StoredSubmission], seed: int) -> CampaignScore:
         """Score submissions together. Raises CouldNotCheckError, after it has updated `unscorable`."""
@@ -129,8 +152,12 @@ class Scoring:
         count = max(1, len(ids))
         needs = self.capacity(count, math.ceil(sum(each.item_count for each in submissions) / count))
         limits = self.workers.limits(TIME_MARGIN * needs.compute_seconds)
+        campaign = self.campaign
+        campaign.blocks.allow(*(each.cid for each in submissions if not each.fault))
+        grant = campaign.grant._replace(reach=Reach.CLUSTER) if campaign.cluster else campaign.grant
+        call = partial(score, campaign.policy, submissions, seed, campaign.cluster)
         async with self.workers.paid(needs.memory_bytes):
-            return await self.workers.run(subject, partial(score, self.campaign, submissions, seed), limits)
+            return await self.workers.run(subject, call, limits, grant)
 
 
 def check_boxes(policy: CampaignPolicy, packed: bytes, max_items: int) -> None:
@@ -144,35 +171,35 @@ def inspect(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing
     return PayloadContents(len(found), merkle.root([items.item_hash(item) for item in found]))
 
 
-def count_reference(campaign: CampaignFiles) -> int:
+def count_reference(policy: CampaignPolicy) -> int:
     """Return the number of items in the reference set. Raises MalformedSubmissionError."""
-    with campaign.store.connect() as ipfs:
-        return len(load_reference(ipfs, campaign.policy))
+    with PipedClient() as ipfs:
+        return len(load_reference(ipfs, policy))
 
 
-def rehearse(campaign: CampaignFiles) -> float:
+def rehearse(policy: CampaignPolicy) -> float:
     """Validate the reference set, score a part of it, and return the seconds that the models need for one item.
 
     Raises:
         InvalidReferenceError: Nothing can be measured against the reference.
         UnsupportedModelError: A model is invalid or not trusted.
     """
-    policy = campaign.policy
-    with campaign.store.connect() as ipfs:
+    with PipedClient() as ipfs:
         models = load_models(ipfs, policy)
         reference = load_reference(ipfs, policy)
     check_reference(reference, policy.item_schema)
     seconds = models.time_item(policy.item_schema.shape[0])
-    _score(campaign, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+    _score(policy, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
     return seconds
 
 
-def score(campaign: CampaignFiles, stored: list[StoredSubmission], seed: int) -> CampaignScore:
-    """Score submissions, which are in the order of their commits."""
-    policy = campaign.policy
-    with campaign.store.connect() as ipfs:
+def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, cluster: str) -> CampaignScore:
+    """Score submissions, which are in the order of their commits, here or on a Ray `cluster`."""
+    with PipedClient() as ipfs:
         submissions = [_load(ipfs, policy, each) for each in stored]
-        return _score(campaign, load_models(ipfs, policy), load_reference(ipfs, policy), submissions, seed)
+        return _score(
+            policy, load_models(ipfs, policy), load_reference(ipfs, policy), submissions, seed, cluster=cluster
+        )
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
@@ -210,14 +237,15 @@ def _unpack(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing
 
 
 def _score(
-    campaign: CampaignFiles,
+    policy: CampaignPolicy,
     models: Models,
     reference: Sequence[items.Item],
     submissions: Sequence[Submission],
     seed: int,
+    *,
+    cluster: str = "",
 ) -> CampaignScore:
-    policy = campaign.policy
-    with using(campaign.cluster):
+    with using(cluster):
         return score_campaign(
             reference,
             submissions,

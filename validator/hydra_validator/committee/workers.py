@@ -11,6 +11,7 @@ import psutil
 from cachetools import LRUCache
 
 from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
+from hydra_node.system.sandbox.confinement import NOTHING, Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 
 LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
@@ -95,7 +96,7 @@ class Workers:
             allowed = min(allowed, BASE_BYTES + 2 * memory)
         return CallLimits(BASE_SECONDS + seconds, allowed)
 
-    async def run(self, subject: str, call: partial[T], limits: CallLimits, sandbox: Sandbox | None = None) -> T:
+    async def run(self, subject: str, call: partial[T], limits: CallLimits, where: Sandbox | Grant = NOTHING) -> T:
         """Return the result of a call in a sandbox. Canceling it kills the child.
 
         Args:
@@ -103,7 +104,7 @@ class Workers:
                 at once for a pause, which is at least as long as the failed call and doubles each time.
             call: See `Sandbox.call`.
             limits: When to kill the child.
-            sandbox: Where to run, if the call depends on earlier ones.
+            where: The sandbox, if the call depends on earlier ones, or else the grant of a temporary one.
 
         Raises:
             CouldNotCheckError: The child crashed or was killed, now or recently.
@@ -115,8 +116,10 @@ class Workers:
         if started < earlier.retry_at:
             raise CouldNotCheckError(earlier.reason)
         try:
-            with Sandbox() as temporary:
-                return await (sandbox or temporary).call(call, limits)
+            if isinstance(where, Sandbox):
+                return await where.call(call, limits)
+            with Sandbox(where) as temporary:
+                return await temporary.call(call, limits)
         except CouldNotCheckError as error:
             now = time.monotonic()
             reason = f"could not check {subject}: {error.what}"

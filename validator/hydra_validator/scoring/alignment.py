@@ -8,7 +8,7 @@ correlation of the aligned detail decides. The Numba loops add in a fixed order,
 import itertools
 import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numba
 import numpy as np
@@ -98,6 +98,13 @@ def mismatch(photo: Photo, earlier: Sequence[Photo]) -> float:
     residuals = [1 - _correlate_detail(match.photo, match.source, match.view) for match in matches[:_FINALISTS]]
     best, _, third = sorted([*residuals, 1.0, 1.0])[:3]
     return best / third
+
+
+def compile_kernels() -> list[Any]:
+    """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
+    photo = prepare(Image.new("L", (SIDE, SIDE)))
+    mismatch(photo, [photo])
+    return [_sample, _sketch, _refine]
 
 
 class _Match(NamedTuple):

@@ -4,6 +4,8 @@ BLAS and LAPACK choose their order of summation by processor, and a contributor 
 rounding boundary to split the validators. These loops fix the order, and Numba fuses no operations without `fastmath`.
 """
 
+from typing import Any
+
 import numba
 import numpy as np
 
@@ -13,6 +15,12 @@ from hydra_validator.scoring.rows import Values
 def multiply(left: Values, right: Values) -> Values:
     """Return the product of matrices (n, k) and (k, m)."""
     return np.asarray(_multiply(np.ascontiguousarray(left, np.float64), np.ascontiguousarray(right, np.float64)))
+
+
+def compile_kernels() -> list[Any]:
+    """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
+    invert(multiply(np.eye(2), np.eye(2)))
+    return [invert, _multiply]
 
 
 def sum_rows(matrix: Values) -> Values:

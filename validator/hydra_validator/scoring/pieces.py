@@ -1,8 +1,10 @@
 """Encoding of items in parallel, on all cores or on a Ray cluster. Each row is the same wherever it is computed."""
 
 import os
-from collections.abc import Callable, Sequence
-from contextlib import chdir
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir, contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import TypeVar
 
@@ -13,24 +15,38 @@ from hydra_node.errors import HydraError
 
 PIECE = 1024  # items
 Result = TypeVar("Result")
+_threads: ContextVar[ThreadPoolExecutor | None] = ContextVar("threads", default=None)
 
 
 def map_pieces(compute: Callable[[Sequence[Item]], Result], items: Sequence[Item]) -> list[Result]:
     """Return the results of `compute` for consecutive pieces of the items, on the backend that `using` has chosen."""
     if len(items) <= PIECE:
         return [compute(items)]
-    return list(Parallel()(delayed(compute)(items[start : start + PIECE]) for start in range(0, len(items), PIECE)))
+    pieces = [items[start : start + PIECE] for start in range(0, len(items), PIECE)]
+    threads = _threads.get()
+    if threads is not None:
+        return list(threads.map(compute, pieces))
+    return list(Parallel()(map(delayed(compute), pieces)))
 
 
-def using(cluster: str = "") -> parallel_config:
+@contextmanager
+def using(cluster: str = "") -> Iterator[None]:
     """Return a context in which `map_pieces` runs on all cores, or on the Ray cluster at an address.
 
     "auto" is the cluster that this machine is part of. Raises HydraError.
     """
-    if not cluster:
-        return parallel_config(backend="threading", n_jobs=os.cpu_count())
-    connect(cluster)
-    return parallel_config(backend="ray")
+    if cluster:
+        connect(cluster)
+        with parallel_config(backend="ray"):
+            yield
+        return
+    # Not joblib's threads: their pool needs a semaphore in /dev/shm, which a sandbox cannot create.
+    with ThreadPoolExecutor(os.cpu_count(), "scoring") as threads:
+        token = _threads.set(threads)
+        try:
+            yield
+        finally:
+            _threads.reset(token)
 
 
 def connect(cluster: str) -> None:

@@ -22,6 +22,7 @@ from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
+from hydra_node.system.sandbox import confinement
 
 USUAL_STAKES = 10
 """The most that is staked by default. A job may ask for several usual stakes, and holds them while the next begins."""
@@ -33,6 +34,8 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
+    if shortfall := confinement.shortfall():
+        session.note(f"warning: {shortfall}")
     if link:
         networks.adopt(session, link, rpc, replace=False)
     elif rpc:

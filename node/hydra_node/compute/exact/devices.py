@@ -194,6 +194,15 @@ def survey() -> list[Verdict]:
     return verdicts
 
 
+def fault_of(name: str) -> str:
+    """Return why this process cannot use an OpenCL device, or "" if the device passes the self-test."""
+    try:
+        _check(name)
+    except DeviceError as error:
+        return error.what
+    return ""
+
+
 @functools.cache
 def speed(device: str, clock: Callable[[], float] = time.perf_counter) -> float:
     """Return the multiply-adds per second of `clock` in a product of 1,024 x 1,024 matrices. A CPU uses one thread."""

@@ -78,16 +78,6 @@ class _StallTimer:
             )
 
 
-class StoreAccess(NamedTuple):
-    """How a sandbox reaches its parent's block store. `api` includes the store's secret, so never print it."""
-
-    api: str
-    timeout: float
-
-    def connect(self) -> "IpfsClient":
-        return IpfsClient(self.api, timeout=self.timeout)
-
-
 class IpfsClient:
     """A synchronous, thread-safe client for the embedded node or a Kubo daemon.
 
@@ -111,11 +101,6 @@ class IpfsClient:
         self.timeout = timeout
         self._idle: list[Any] = []
         self._lock = threading.RLock()  # garbage collection can end an abandoned download at any point
-
-    @property
-    def access(self) -> StoreAccess:
-        """What another process needs to connect to the same node."""
-        return StoreAccess(self._given, self.timeout)
 
     def close(self) -> None:
         """Close the connections that no request is using. The client may be used again."""
@@ -150,12 +135,12 @@ class IpfsClient:
                 return
             leaves[cid] = block
             if len(leaves) == _BLOCKS_PER_REQUEST:
-                self._put_blocks(Multicodec.RAW, leaves)
+                self.put_blocks(Multicodec.RAW, leaves)
                 leaves.clear()
 
         root = _split_into_blocks(content, put)
         if leaves:
-            self._put_blocks(Multicodec.RAW, leaves)
+            self.put_blocks(Multicodec.RAW, leaves)
         if pin:
             self.pin(root)
         return root
@@ -266,12 +251,13 @@ class IpfsClient:
     def put_block(self, cid: Cid, data: bytes, *, pin: bool = False) -> Cid:
         """Store a block and return its CID. Raises CorruptBlockError if `data` does not match `cid`."""
         cid.verify(data)
-        self._put_blocks(cid.codec, {cid: data})
+        self.put_blocks(cid.codec, {cid: data})
         if pin:
             self.pin(cid)
         return cid
 
-    def _put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
+    def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
+        """Store several blocks of one codec in one request, without pinning them."""
         body, headers = stream_files([io.BytesIO(data) for data in blocks.values()], chunk_size=unixfs.CHUNK_BYTES)
         query = {"cid-codec": codec.name.lower().replace("_", "-"), "mhtype": "sha2-256"}
         options = self._options(query=query, streamed=True)

@@ -27,16 +27,19 @@ from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
+from hydra_node.compute.kernels import compile_kernels
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.kubo.client import IpfsClient, StoreAccess
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.protocol.jobs import sandboxed
 from hydra_node.protocol.jobs.allowance import BASE_BYTES, COMPILE_SECONDS, TIME_TOLERANCE, Allowance, reading_limits
 from hydra_node.protocol.jobs.inputs import input_bytes
 from hydra_node.system import allocator
 from hydra_node.system.sandbox import wire
+from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, Child, Clock, CouldNotCheckError, LimitExceededError
 
 MAX_CRASHES = 3  # in one call
@@ -59,7 +62,7 @@ class _Job:
         is_on_fallback: Whether it now runs on one CPU thread, whatever `worker` says.
     """
 
-    store: StoreAccess
+    blocks: BlockService
     spec: TrainingSpec
     input_bytes: int
     worker: WorkerOptions
@@ -81,14 +84,17 @@ class JobSandbox:
         self.cpu_seconds = 0.0
         self.is_closed = False
         self._job: _Job | None = None
+        self._reach = Reach.CPU
         self._child: Child | None = None
         self._allowance: Allowance | None = None  # set once the child has loaded the job
         self._turn = threading.RLock()
         self._starting = threading.Lock()
 
-    def warm_up(self) -> None:
-        """Start the child, which takes a second, before the job is known. Closing merely ends this."""
+    def warm_up(self, device: str) -> None:
+        """Start the child for a `device`, which takes a second, before the job is known. Closing merely ends this."""
         with self._turn, contextlib.suppress(CancelledError):
+            if self._job is None:
+                self._confine_for(device)
             self._check_machine()
 
     def open(self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions) -> tuple[Model, SampleSource]:
@@ -114,7 +120,9 @@ class JobSandbox:
                 self._kill()
                 self._job = None
             if self._job is None:
-                self._job = _Job(ipfs.access, spec, input_bytes(ipfs, spec), worker)
+                blocks = BlockService(ipfs)
+                blocks.allow(spec.program, spec.dataset)
+                self._job = _Job(blocks, spec, input_bytes(ipfs, spec), worker)
             summary = self._persist(lambda _job, allowance: allowance.summary)
         program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
@@ -212,8 +220,9 @@ class JobSandbox:
 
     def _load(self, job: _Job) -> Allowance:
         worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
+        self._confine_for(worker.device)
         speed = self._check_machine()
-        summary = self._ask(partial(sandboxed.open_job, job.store, job.spec), _limits(job))
+        summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job))
 
         # A child that was killed because the owner needs the memory ends here, and is not held against the job.
         memory_limit = worker.memory_limit and worker.memory_limit - self._running_child().memory()
@@ -226,6 +235,15 @@ class JobSandbox:
             limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
         self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit), limits)
         return allowance
+
+    def _confine_for(self, device: str) -> None:
+        if self._reach is not Reach.of(device):
+            self._kill()
+            self._reach = Reach.of(device)
+
+    def _serve(self, query: bytes) -> bytes:
+        assert self._job is not None, "a child asks for nothing before it opens the job"
+        return self._job.blocks.serve(query)
 
     def _check_machine(self) -> float:
         return self._ask(partial(sandboxed.check_machine), CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES, Clock.CPU))
@@ -250,7 +268,9 @@ class JobSandbox:
         with self._starting:
             if self.is_closed:
                 raise CancelledError
-            self._child = self._child or Child.start()
+            if self._child is None:
+                grant = Grant(self._reach, serve=self._serve, kernels=compile_kernels)
+                self._child = Child.start(grant, sandboxed.__name__)
             return self._child
 
     def _kill(self) -> None:

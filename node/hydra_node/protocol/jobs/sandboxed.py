@@ -22,7 +22,7 @@ from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
-from hydra_node.ipfs.kubo.client import StoreAccess
+from hydra_node.ipfs.kubo.piped import PipedClient
 from hydra_node.protocol.jobs.inputs import open_program, open_samples
 
 
@@ -62,9 +62,9 @@ def check_machine() -> float:
     return devices.speed(CPU, time.thread_time)
 
 
-def open_job(store: StoreAccess, spec: TrainingSpec) -> JobSummary:
+def open_job(spec: TrainingSpec) -> JobSummary:
     """Parse and check a job's graphs and its first sample, without allocating any tensor. Raises HydraError."""
-    ipfs = store.connect()
+    ipfs = PipedClient()
     program = _kept.program = open_program(ipfs, spec)
     with using_the_disk():
         _kept.samples = open_samples(ipfs, program)

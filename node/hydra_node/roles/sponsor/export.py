@@ -47,6 +47,7 @@ from hydra_node.roles.sponsor.recipe import (
 )
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.sandbox.confinement import Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once, start_in_advance
 
 MAX_EVALUATED = 10_000
@@ -151,7 +152,7 @@ def read_trained(ipfs: IpfsClient, trained: TrainedModel, program: Program) -> V
 
 
 def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
-    """Write the model that a program describes, with the trainable weights `parameters`, into an existing folder.
+    """Write the model that a program describes, with the trainable weights `parameters`, into an empty folder.
 
     A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. It gets
     the type of its base model's checkpoint. Any other model is written in float32.
@@ -164,6 +165,9 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
     if not isinstance(recipe, TransformersRecipe):
         _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
         return
+    grant = Grant(folder=folder)
+    if not is_own and extras.installed(extras.Extra.SPONSOR):  # the imports take as long as all the rest
+        start_in_advance(grant, __name__, "hydra_node.roles.sponsor.rebuilding", "transformers.modeling_utils")
     files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
     with filesystem.scratch_folder(".hydra-", folder) as scratch:
         tensors = scratch / WEIGHTS_FILE
@@ -175,18 +179,12 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
         size = tensors.stat().st_size
         limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
         try:
-            call_once(rebuild, limits)
+            call_once(rebuild, limits, grant)
         except CouldNotCheckError as error:
             raise UnsupportedModelError(
                 f"cannot rebuild the model from its sponsor's files: {error.what}",
                 remedy="if you trust the sponsor, try again on a larger or less busy machine",
             ) from error
-
-
-def start_rebuilder(spec: TrainingSpec) -> None:
-    """Start the sandbox that `save_model` will need, if any. Its imports take as long as all the rest of an export."""
-    if spec.provenance.model and extras.installed(extras.Extra.SPONSOR):
-        start_in_advance(__name__, "hydra_node.roles.sponsor.rebuilding", "transformers.modeling_utils")
 
 
 def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:

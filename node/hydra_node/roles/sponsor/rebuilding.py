@@ -92,7 +92,7 @@ def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tenso
         _save_processor(files, folder)
     if recipe.needs_unrounded_copy:
         for file in folder.glob("generation_config.json"):  # only now that it is harmless
-            shutil.copy(file, folder / UNROUNDED_FOLDER)
+            shutil.copyfile(file, folder / UNROUNDED_FOLDER / file.name)
 
 
 @dataclass

@@ -253,7 +253,7 @@ class JobFinder:
             tried.add(job_id)
             tag = f"training/{job_id}"
             try:
-                await asyncio.to_thread(self._spare.warm_up)
+                await asyncio.to_thread(self._spare.warm_up, self.options.worker.device)
                 spec, _ = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
                 size = await asyncio.to_thread(input_bytes, self.host.ipfs, spec)
                 inputs = disk.Inputs.of(spec, size)

@@ -1,4 +1,5 @@
-"""Child processes in which the inputs of strangers are parsed and run (decisions 0113 and 0131).
+"""Child processes in which the inputs of strangers are parsed and run (decisions 0113, 0131 and 0153).
 
-Start reading at `process`, the parent's side. This package may import only `system` and `errors`.
+Start reading at `process`, the parent's side, and then `confinement`.
+This package may import only `system` and `errors`.
 """

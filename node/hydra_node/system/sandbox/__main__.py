@@ -3,29 +3,27 @@
 import contextlib
 import faulthandler
 import importlib
+import logging
 import os
 import pkgutil
 import sys
 import time
 import traceback
-from pathlib import Path
 from typing import IO
 
 from hydra_node.errors import HydraError, printable
-from hydra_node.system import allocator, logs
+from hydra_node.system import allocator
 from hydra_node.system.processes import end_with_parent
-from hydra_node.system.sandbox import wire
+from hydra_node.system.sandbox import parent, seccomp, wire
 
 _GRACE_SECONDS = 10
 
 
-def main(parent: int, modules: list[str]) -> None:
-    _confine(parent)
+def main(parent_id: int, call_filter: str, modules: list[str]) -> None:
+    _confine(parent_id, call_filter)
     allocator.retain_freed_memory()
-    logs.configure("warning", sys.stderr)
-    # Whatever a library prints must not end up among the replies.
-    replies = os.fdopen(os.dup(sys.stdout.fileno()), "wb")
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+    logging.basicConfig(format="%(message)s")  # the parent logs each line
+    replies = parent.pipe()
     with allocator.without_garbage_collection():
         for module in modules:
             importlib.import_module(module)
@@ -48,15 +46,18 @@ def _serve_one(replies: IO[bytes]) -> None:
     wire.send(replies, wire.Reply(outcome, cpu_time), returned)
 
 
-def _confine(parent: int) -> None:
-    """End this process with its parent, and have Linux kill it before any other if memory runs out."""
-    end_with_parent(parent)
+def _confine(parent_id: int, call_filter: str) -> None:
+    """End this process with its parent, and filter its system calls for a `Reach`, or "none".
+
+    Landlock has restricted its files since before the interpreter started.
+    """
+    end_with_parent(parent_id)
     if sys.platform == "linux":
         import resource
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # dumps would fill the disk, and may hold sealed data
-        with contextlib.suppress(OSError):  # some containers forbid it; the parent's limit still applies
-            Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+    if call_filter != "none":
+        seccomp.restrict(drivers=call_filter == "opencl")
 
 
 def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) -> wire.Outcome:
@@ -73,4 +74,4 @@ def _answer(request: wire.Request, given: wire.Arrays, returned: wire.Arrays) ->
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]), sys.argv[2:])
+    main(int(sys.argv[1]), sys.argv[2], sys.argv[3:])

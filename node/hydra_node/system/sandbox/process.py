@@ -1,7 +1,7 @@
 """Call functions in a child process that is killed when it exceeds its time or memory.
 
-A thread cannot be stopped, and one call into C can hold the GIL for hours. A process can always be killed. It contains
-hangs, crashes and exhausted memory; it runs as the same user, so it does not contain an exploit.
+A thread cannot be stopped, and one call into C can hold the GIL for hours. A process can always be killed. On Linux it
+is also confined to its `Grant`, which contains an input that exploits a library.
 
 Example:
     >>> with Sandbox() as sandbox:
@@ -13,37 +13,36 @@ import contextlib
 import inspect
 import logging
 import os
-import re
 import subprocess
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from enum import Enum, auto
 from functools import partial
-from typing import NamedTuple, Self, TypeVar
+from pathlib import Path
+from typing import Any, NamedTuple, Self, TypeVar
 
 import msgspec
 import psutil
 
-from hydra_node.errors import HydraError
-from hydra_node.system.processes import WAKE_SECONDS, python_command, spawn
-from hydra_node.system.sandbox import wire
+from hydra_node.errors import HydraError, printable
+from hydra_node.system.filesystem import private_directory
+from hydra_node.system.processes import KILL, WAKE_SECONDS, spawn
+from hydra_node.system.sandbox import confinement, wire
+from hydra_node.system.sandbox.confinement import NOTHING, Grant
+from hydra_node.system.sandbox.scratch import Scratch
 
 POLL_SECONDS = 0.05
 STUCK_SECONDS = 1800.0  # without any use of the CPU
 MAX_REPLY_BYTES = 256 << 20  # apart from arrays, which are bounded by the limit on memory
-MAX_IDLE_CHILDREN = 2
-MAX_IDLE_BYTES = 1 << 30
+MAX_OUTPUT_LINES = 10_000  # that are logged for one child
+MAX_LINE_BYTES = 2000
+MAX_IDLE_CHILDREN = 8
+MAX_IDLE_BYTES = 1 << 30  # of all idle children together
 MAX_IDLE_SECONDS = 60.0
-
-# An allowlist, because passwords and API keys can be in any other variable.
-_INHERITED = re.compile(
-    r"PATH|HOME|USER(NAME|PROFILE)?|SYSTEMROOT|(LOCAL)?APPDATA|TMPDIR|TE?MP|LANG|XDG_CACHE_HOME|HYDRA_TRUSTED_MODELS"
-    r"|(PYTHON|PYTORCH|TORCH).*|(LC|LD|DYLD|OMP|KMP|MKL|OPENBLAS|NPY|NUMBA|ATEN|RAY|RAYON|TOKENIZERS)_.*"
-    r"|PROCESSOR_.*"
-    r"|(OCL|PYOPENCL|POCL|RUSTICL|CUDA|HIP|HSA|ROCR)_.*"  # they decide which device "opencl:0" is
-)
+_LAST_WORDS_SECONDS = 1.0  # where a child is not confined, a process that it has started may keep its output open
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
@@ -73,33 +72,70 @@ class CallLimits(NamedTuple):
     clock: Clock = Clock.WALL
 
 
+class _Setup(NamedTuple):
+    """What cannot change once a child runs. Its right to the grant's folder does not pass to a new one of that name."""
+
+    grant: Grant
+    environment: dict[str, str]
+    folder_inode: int | None
+
+    @classmethod
+    def of(cls, grant: Grant) -> Self:
+        inode = None
+        if grant.folder is not None:
+            inode = private_directory(grant.folder).stat().st_ino
+        return cls(grant, confinement.inherited_environment(grant.reach), inode)
+
+
 class Child:
     """One running sandbox process, for blocking code. Create it with `start`, and end it with `kill`.
 
     Attributes:
         cpu_time: What it had used by the end of its last call.
-        threads: One watches the limits of a call. A caller that must stay responsive makes the call in the other.
+        threads: One watches the limits of a call, and one answers the child's queries. A caller that must stay
+            responsive makes the call in the third.
     """
 
     def __init__(
-        self, process: subprocess.Popen[bytes], environment: dict[str, str], threads: ThreadPoolExecutor
+        self, process: subprocess.Popen[bytes], setup: _Setup, scratch: Scratch, threads: ThreadPoolExecutor
     ) -> None:
         self.process = process
-        self.environment = environment
+        self.setup = setup
         self.threads = threads
+        self._scratch = scratch
+        self._has_kernels = False
+        self._is_interrupted = False
+        self._logging = threading.Thread(target=self._log_output, name="sandbox-output", daemon=True)
         self.cpu_time = wire.CpuTime()
         self._check_at = 0.0
         self._calling = threading.Lock()
 
     @classmethod
-    def start(cls, *modules: str) -> Self:
-        """Start a process whose environment holds no secrets. It imports `modules` before its first call."""
-        command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()), *modules)
-        environment = _environment()
-        threads = ThreadPoolExecutor(2, "sandbox")
-        # Linux kills the child with the thread that started it, and the caller's may end too soon.
-        started = threads.submit(spawn, command, environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
-        return cls(started.result(), environment, threads)
+    def start(cls, grant: Grant, *modules: str) -> Self:
+        """Start a process that is confined to `grant`, and imports `modules` before its first call.
+
+        Raises:
+            CouldNotCheckError: The disk is full, or the system starts no more processes.
+        """
+        setup = _Setup.of(grant)
+        threads = ThreadPoolExecutor(3, "sandbox")
+        with _starting():
+            scratch = Scratch.create()
+            command, environment = confinement.launch(grant, scratch.folder, modules)
+            # Not this process's standard error: a child could read a terminal through it, or erase a log file.
+            pipes: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+            try:
+                # Linux kills the child with the thread that started it, and the caller's may end too soon.
+                process = threads.submit(spawn, command, environment, **pipes).result()
+            except OSError:
+                scratch.delete()
+                raise
+        if sys.platform == "linux":  # have it killed before any other process if memory runs out
+            with contextlib.suppress(OSError):  # some containers forbid that; the limit on memory still applies
+                Path(f"/proc/{process.pid}/oom_score_adj").write_text("1000", encoding="ascii")
+        child = cls(process, setup, scratch, threads)
+        child._logging.start()
+        return child
 
     def memory(self) -> int:
         """Return its resident bytes."""
@@ -114,9 +150,14 @@ class Child:
         Raises:
             CouldNotCheckError: The child has failed, and must be killed.
         """
+        kernels = self.setup.grant.kernels()  # not under the lock, or `kill` would wait for the compiler
         with self._calling:
             if self.process.poll() is not None:
                 raise CouldNotCheckError(f"its process ended with status {self.process.returncode}")
+            if not self._has_kernels:
+                with _starting():
+                    self._scratch.add_kernels(kernels)
+                self._has_kernels = True
             answered = threading.Event()
             watching = self.threads.submit(self._watch, limits, answered)
             try:
@@ -127,13 +168,30 @@ class Child:
 
     def kill(self) -> None:
         """Kill it, and wait until its memory is free. Any thread may do so, also during a call."""
-        self.process.kill()
+        self.interrupt()
         self.process.wait()
         with self._calling:
             self.threads.shutdown(wait=False)
             for pipe in filter(None, (self.process.stdin, self.process.stdout)):
                 with contextlib.suppress(OSError):  # closing tries to send the rest of a request
                     pipe.close()
+            self._logging.join(_LAST_WORDS_SECONDS)
+            self._scratch.delete()
+
+    def interrupt(self) -> None:
+        """Kill it without waiting, together with any process that it has started."""
+        if sys.platform == "linux" and not self._is_interrupted:  # only once, since the group's ID then becomes free
+            self._is_interrupted = True
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, KILL)
+        self.process.kill()
+
+    def _log_output(self) -> None:
+        assert self.process.stderr is not None
+        with self.process.stderr as output:
+            for number, line in enumerate(iter(partial(output.readline, MAX_LINE_BYTES), b"")):
+                if number < MAX_OUTPUT_LINES and line.strip():
+                    _log.warning("sandbox: %s", printable(line.decode(errors="replace").rstrip()))
 
     def _watch(self, limits: CallLimits, answered: threading.Event) -> None:
         started = time.monotonic()
@@ -151,7 +209,7 @@ class Child:
             stuck_seconds = stuck_seconds + POLL_SECONDS if seconds == earlier else 0.0
             failure = self._failure(limits, seconds, stuck_seconds)
             if failure is not None:
-                self.process.kill()
+                self.interrupt()
                 raise failure
 
     def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> CouldNotCheckError | None:
@@ -180,8 +238,7 @@ class Child:
         wall_seconds = limits.seconds if limits.clock is Clock.WALL else None
         try:
             wire.send(self.process.stdin, wire.Request(name, arguments, wall_seconds), given)
-            message, returned = wire.receive(self.process.stdout, MAX_REPLY_BYTES, limits.memory)
-            reply: wire.Reply = wire.decode(message, wire.Reply)
+            reply, returned = self._serve_until_reply(limits)
             self.cpu_time = reply.cpu_time
             outcome = reply.outcome
             if isinstance(outcome, wire.Returned):
@@ -189,16 +246,39 @@ class Child:
                 return result
         except (EOFError, OSError):
             raise CouldNotCheckError(f"its process ended with status {self.process.wait()}") from None
-        except (msgspec.DecodeError, RecursionError) as error:
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
         if isinstance(outcome, wire.Crashed):
             _log.warning("%s failed in its sandbox: %s", name, outcome.traceback)
             raise CouldNotCheckError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
         return outcome
 
+    def _serve_until_reply(self, limits: CallLimits) -> tuple[wire.Reply, wire.Arrays]:
+        assert self.process.stdin is not None and self.process.stdout is not None
+        while True:
+            data, arrays = wire.receive(self.process.stdout, MAX_REPLY_BYTES, limits.memory)
+            message: wire.Reply | wire.Query = wire.decode(data, wire.Reply | wire.Query)
+            if isinstance(message, wire.Reply):
+                return message, arrays
+            wire.send(self.process.stdin, self._answer(message), [])
+
+    def _answer(self, query: wire.Query) -> bytes | wire.Raised:
+        serve = self.setup.grant.serve
+        if serve is None:
+            raise CouldNotCheckError("its process asked for something that it was not granted")
+        # `kill` waits for this thread, perhaps on the very event loop that the block store needs in order to answer.
+        serving = self.threads.submit(serve, query.body)
+        while not wait([serving], POLL_SECONDS).done:
+            if self.process.poll() is not None:
+                raise EOFError
+        try:
+            return serving.result()
+        except HydraError as error:
+            return wire.Raised.of(error)
+
 
 _idle: dict[Child, threading.Timer] = {}
-"""Children that have never failed. They are used again, because importing the libraries takes seconds."""
+"""Children that have never failed. They are used again for the same grant, because imports take seconds."""
 
 
 class Sandbox:
@@ -207,7 +287,8 @@ class Sandbox:
     Calls take turns, and each finds what earlier ones have cached in the same child.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, grant: Grant = NOTHING) -> None:
+        self._grant = grant
         self._child: Child | None = None
         self._turn = asyncio.Lock()
 
@@ -223,12 +304,12 @@ class Sandbox:
             HydraError: The function raised it.
         """
         async with self._turn:
-            child = self._child or _obtain_child()
+            child = self._child or _obtain_child(self._grant, call)
             self._child = None
             try:
                 outcome = await asyncio.wrap_future(child.threads.submit(child.ask, call, limits))
             except BaseException:
-                child.process.kill()  # which frees its threads
+                child.interrupt()  # which frees its threads
                 await asyncio.shield(asyncio.wrap_future(child.threads.submit(child.kill)))
                 raise
             self._child = child
@@ -237,12 +318,12 @@ class Sandbox:
         return outcome
 
     def close(self, *, reuse: bool = True) -> None:
-        """Give up the child, unless a call is running. With `reuse`, a small one is kept for another sandbox."""
+        """Give up the child, unless a call is running. With `reuse`, a small one is kept for the same grant."""
         child = self._child
         self._child = None
         if child is None:
             return
-        if reuse and len(_idle) < MAX_IDLE_CHILDREN and child.memory() <= MAX_IDLE_BYTES:
+        if reuse and child.memory() <= MAX_IDLE_BYTES:
             _keep_idle(child)
         else:
             child.kill()
@@ -254,15 +335,15 @@ class Sandbox:
         self.close()
 
 
-def start_in_advance(*modules: str) -> None:
+def start_in_advance(grant: Grant, *modules: str) -> None:
     """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
     if not _idle:
-        _keep_idle(Child.start(*modules))
+        _keep_idle(Child.start(grant, *modules))
 
 
-def call_once(call: partial[T], limits: CallLimits) -> T:
+def call_once(call: partial[T], limits: CallLimits, grant: Grant = NOTHING) -> T:
     """Like `Sandbox.call` for blocking code. No process remains."""
-    child = _obtain_child()
+    child = _obtain_child(grant, call)
     try:
         asking = child.threads.submit(child.ask, call, limits)
         while not asking.done():
@@ -275,11 +356,13 @@ def call_once(call: partial[T], limits: CallLimits) -> T:
     return outcome
 
 
-def _environment() -> dict[str, str]:
-    environment = {name: value for name, value in os.environ.items() if _INHERITED.fullmatch(name)}
-    # The child must run the same code as this process. An empty entry would be the current directory.
-    environment["PYTHONPATH"] = os.pathsep.join(filter(None, sys.path))
-    return environment
+@contextlib.contextmanager
+def _starting() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        remedy = "free up memory and disk space, or set TMPDIR to a writable folder"
+        raise CouldNotCheckError(f"its process could not start ({error.strerror})", remedy=remedy) from error
 
 
 def _keep_idle(child: Child) -> None:
@@ -292,6 +375,11 @@ def _keep_idle(child: Child) -> None:
     timer = _idle[child] = threading.Timer(MAX_IDLE_SECONDS, expire)
     timer.daemon = True
     timer.start()
+    memory = 0
+    for count, each in enumerate(reversed(list(_idle)), start=1):  # the oldest ones make room
+        memory += each.memory()
+        if (count > MAX_IDLE_CHILDREN or memory > MAX_IDLE_BYTES) and _take_idle(each):
+            each.kill()
 
 
 def _take_idle(child: Child) -> bool:
@@ -302,11 +390,12 @@ def _take_idle(child: Child) -> bool:
     return timer is not None
 
 
-def _obtain_child() -> Child:
+def _obtain_child(grant: Grant, call: partial[T]) -> Child:
+    setup = _Setup.of(grant)
     for child in reversed(list(_idle)):
-        if not _take_idle(child):
+        if child.setup != setup or not _take_idle(child):
             continue
-        if child.process.poll() is None and child.environment == _environment():
+        if child.process.poll() is None:
             return child
         child.kill()
-    return Child.start()
+    return Child.start(grant, call.func.__module__)

@@ -77,7 +77,13 @@ class CpuTime(NamedTuple):
     user: float = 0.0
 
 
-class Reply(msgspec.Struct):
+class Query(msgspec.Struct, tag=True):
+    """What a child asks of its parent during a call. The answer is bytes, or `Raised`."""
+
+    body: bytes
+
+
+class Reply(msgspec.Struct, tag=True):
     """The `outcome` of a call, and the child's `cpu_time` since it started."""
 
     outcome: Outcome
@@ -128,7 +134,7 @@ def decode(data: bytes | msgspec.Raw, kind: Any, arrays: Sequence[NDArray[Any]] 
     return msgspec.json.decode(extension.data, type=kind, dec_hook=look_up)
 
 
-def send(pipe: IO[bytes], message: Request | Reply, arrays: Arrays) -> None:
+def send(pipe: IO[bytes], message: Request | Reply | Query | Raised | bytes, arrays: Arrays) -> None:
     """Write one message and its arrays. Raises OSError if the other process has ended."""
     types = [(array.dtype.str, array.shape) for array in arrays]
     for frame in map(msgspec.msgpack.encode, (message, types)):

@@ -31,7 +31,8 @@ SIZES = {"ant": -5, "cat": 0, "dog": 5}
 @pytest.fixture(autouse=True)
 def _in_a_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(export, "call_once", lambda call, _limits: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(export, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
 
 
 def write(name, rows) -> str:

@@ -110,7 +110,8 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
     ],
 )
 def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
-    monkeypatch.setattr(export, "call_once", lambda call, _limits: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(export, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
     # Copies are never held out apart from each other, so one row has an input of its own.
     name, value = next(iter(ROWS[task][1].items()))
     unseen = ROWS[task][1] | {name: ["film", "bad"] if isinstance(value, list) else f"very {value}"}

@@ -1,6 +1,7 @@
 """Trainer processes on a real chain: identical models, rewards, bans, pauses and departures."""
 
 import asyncio
+import re
 from pathlib import Path
 
 import numpy as np
@@ -146,8 +147,9 @@ async def test_stake_and_train_imports_neither_transformers_nor_torch(
         await trainer.start("--threads", "2", "--cpu-limit", "1")
         await trainer.processes[0].wait_for(is_("claimed"))
         assert await trainer.processes[0].end() == 0
-    log = (tmp_path / trainer.name / "errors.log").read_text().splitlines()
-    imported = {line.rpartition("|")[2].strip() for line in log if line.startswith("import time:")}
+    log = (tmp_path / trainer.name / "errors.log").read_text()
+    imported = set(re.findall(r"import time:.*\| +([\w.]+)", log))
+    assert "sandbox: import time:" in log
     assert "numba" in imported
     assert not imported & {"torch", "transformers", "peft", "tokenizers"}
 

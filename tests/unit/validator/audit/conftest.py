@@ -1,12 +1,38 @@
+import functools
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from hydra_node.ipfs.kubo.piped import BlockService
+from hydra_node.system.sandbox.confinement import Grant
+from hydra_validator.audit import workbench
 from tests.support.validator.recorded_job import RecordedJob, recorded_job
+
+_current: dict[str, Grant] = {}
+
+
+def _serve_current(query: bytes) -> bytes:
+    serve = _current["grant"].serve
+    assert serve is not None
+    return serve(query)
 
 
 @pytest.fixture
-def job(tmp_path: Path) -> Iterator[RecordedJob]:
+def shared_children(monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Give all tests' jobs equal grants, so that they share their children, which take seconds to start."""
+
+    def shared(*fields: Any) -> Grant:
+        grant = _current["grant"] = Grant(*fields)
+        return grant._replace(folder=tmp_path_factory.getbasetemp(), serve=_serve_current)
+
+    blocks = functools.cache(BlockService)  # one for all benches of a test
+    monkeypatch.setattr(workbench, "BlockService", blocks)
+    monkeypatch.setattr(workbench, "Grant", shared)
+
+
+@pytest.fixture
+def job(tmp_path: Path, shared_children: None) -> Iterator[RecordedJob]:
     with recorded_job(tmp_path) as made:
         yield made

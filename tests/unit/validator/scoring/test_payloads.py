@@ -24,6 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
+from hydra_node.system.sandbox.confinement import NOTHING
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.committee.files import read_file
@@ -52,7 +53,7 @@ def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: s
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
-    return Payloads(host, None, 1, POLICY, stall_seconds, workers=Workers())  # type: ignore[arg-type]
+    return Payloads(host, None, 1, POLICY, stall_seconds, workers=Workers(), grant=NOTHING)  # type: ignore[arg-type]
 
 
 async def fetched(payload: bytes | None, reveal: Reveal) -> tuple[tuple[items.Item, ...], str]:

@@ -1,0 +1,119 @@
+"""The block store as a sandbox sees it: one job's blocks, through the pipe to its parent.
+
+The child has no socket and does not know the store's secret. Its `PipedClient` asks the parent's `BlockService`, which
+checks each request and makes it with the parent's own `IpfsClient`.
+"""
+
+import contextlib
+from typing import Annotated, BinaryIO
+
+import msgspec
+
+from hydra_node.ipfs.errors import INVALID_CONTENT, InvalidCidError, StorageError
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
+from hydra_node.ipfs.ipld.links import decode_links
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system.sandbox import parent
+
+_MAX_TAG_LENGTH = 256
+
+
+class _Get(msgspec.Struct, tag=True):
+    cid: bytes
+
+
+class _Put(msgspec.Struct, tag=True):
+    codec: Multicodec
+    blocks: Annotated[list[Annotated[bytes, msgspec.Meta(max_length=MAX_BLOCK_BYTES)]], msgspec.Meta(max_length=64)]
+
+
+class _Pin(msgspec.Struct, tag=True):
+    cid: bytes
+
+
+class BlockService:
+    """The parent's side, for the sandboxes of one job.
+
+    A child may read only what `allow` has named, and what that links to. The store asks peers for any block that it
+    lacks, so a child that could choose a CID could send them a message in it, such as a piece of sealed data.
+
+    Args:
+        ipfs: The parent's client.
+        tag: The prefix of the tags under which children may keep files. Without one, they may only read.
+    """
+
+    def __init__(self, ipfs: IpfsClient, tag: str = "") -> None:
+        self._ipfs = ipfs
+        self._tag = tag
+        self._readable: set[Cid] = set()
+        self._written: set[Cid] = set()
+
+    def allow(self, *roots: str) -> None:
+        """Let children read the files, folders or datasets with these CIDs."""
+        for root in roots:
+            with contextlib.suppress(InvalidCidError):  # the child finds that out, and says what it means for the job
+                self._readable.add(Cid.parse(root))
+
+    def serve(self, query: bytes) -> bytes:
+        """Answer a `PipedClient`. Blocking. Raises StorageError, or msgspec.DecodeError for a malformed query."""
+        request = msgspec.msgpack.decode(query, type=_Get | _Put | _Pin)
+        if isinstance(request, _Get):
+            return self._get(Cid.from_bytes(request.cid))
+        if not self._tag:
+            raise StorageError("this sandbox may not write to the block store")
+        if isinstance(request, _Put):
+            self._put(request.codec, request.blocks)
+        else:
+            self._pin(Cid.from_bytes(request.cid))
+        return b""
+
+    def _get(self, cid: Cid) -> bytes:
+        if cid not in self._readable:
+            raise StorageError(f"this sandbox may not read {cid}", expected="a block of its job")
+        block = self._ipfs.block(cid)
+        with contextlib.suppress(*INVALID_CONTENT):  # the child finds that out too
+            self._readable.update(decode_links(cid, block))
+        return block
+
+    def _put(self, codec: Multicodec, blocks: list[bytes]) -> None:
+        by_cid = {Cid.of(codec, block): block for block in blocks}
+        for cid, block in by_cid.items():
+            if not self._written.issuperset(decode_links(cid, block)):  # pinning would ask peers for the others
+                raise StorageError("this sandbox may not link to blocks that it has not written")
+        self._ipfs.put_blocks(codec, by_cid)
+        self._written.update(by_cid)
+
+    def _pin(self, cid: Cid) -> None:
+        """Pin one of the job's `tags`. Any other pin would outlast the job."""
+        is_own_node = cid in self._written and cid.codec is Multicodec.DAG_CBOR
+        match self._ipfs.get_node(cid) if is_own_node else None:
+            case {"tag": str(name), "file": Cid(), **rest} if not rest and self._is_own_tag(name):
+                self._ipfs.pin(cid)
+            case _:
+                raise StorageError(f"this sandbox may not pin {cid}", expected=f"a tag under {self._tag}")
+
+    def _is_own_tag(self, name: str) -> bool:
+        return name.startswith(f"{self._tag}/") and len(name) <= _MAX_TAG_LENGTH
+
+
+class PipedClient(IpfsClient):
+    """The child's side. It reads and adds content like any client, with the timeouts of the parent's."""
+
+    def __init__(self) -> None:
+        super().__init__("the sandbox's pipe")
+
+    def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
+        return _ask(_Get(bytes(cid)))  # which the parent has verified
+
+    def put_blocks(self, codec: Multicodec, blocks: dict[Cid, bytes]) -> None:
+        _ask(_Put(codec, list(blocks.values())))
+
+    def pin(self, cid: Cid, *, max_bytes: int = 0, name: str = "", timeout: float | None = None) -> None:
+        _ask(_Pin(bytes(cid)))
+
+    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: object) -> bool:
+        return False  # so files are read block by block
+
+
+def _ask(request: _Get | _Put | _Pin) -> bytes:
+    return parent.ask(msgspec.msgpack.encode(request))

@@ -1,0 +1,210 @@
+"""What a sandbox may reach, and what this system cannot enforce. See decision 0153."""
+
+import glob
+import importlib.metadata
+import importlib.util
+import json
+import os
+import re
+import sys
+import sysconfig
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from enum import StrEnum, auto
+from importlib.machinery import PathFinder
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from hydra_node.system.processes import python_command
+from hydra_node.system.sandbox import landlock, seccomp
+from hydra_node.system.sandbox.landlock import Access, Rules
+
+PACKAGES = {"hydra_node", "hydra_validator", "peft", "sitecustomize", "torch", "transformers"}
+"""What a child can import even from outside site-packages, as after `pip install --editable`."""
+
+# Patterns, relative to the root. Not all of /usr, /etc or /opt, where services keep their passwords.
+_SYSTEM_FILES = """
+    lib lib64 usr/lib usr/lib64 usr/local/lib usr/local/lib64 nix/store etc/ld.so.cache etc/ld-musl-*
+    usr/share/zoneinfo etc/localtime etc/mime.types etc/*/mime.types etc/httpd/conf/mime.types dev/urandom
+    proc/self proc/cpuinfo proc/meminfo proc/stat sys/devices/system sys/fs/cgroup sys/kernel/mm
+"""
+_LOADERS = "lib*/ld-*.so* nix/store/*-glibc-*/lib/ld-*.so*"
+_DRIVER_FILES = """
+    etc/OpenCL usr/share/pocl usr/share/libdrm usr/share/clc usr/include usr/local/cuda* opt/rocm* opt/amdgpu* opt/intel
+    sys/bus sys/class sys/dev sys/devices sys/module proc/driver proc/devices proc/modules proc/sys/vm
+"""
+_DRIVER_DEVICES = "dev/dri/renderD* dev/kfd dev/nvidia* dev/dxg dev/mali* proc/self/task"  # the last to name threads
+_LINKERS = "usr/bin/ld usr/bin/ld.* usr/bin/*-ld"
+
+# An allowlist, because passwords and API keys can be in any other variable.
+_INHERITED = re.compile(
+    r"PATH|HOME|USER(NAME|PROFILE)?|SYSTEMROOT|(LOCAL)?APPDATA|TMPDIR|TE?MP|LANG|HYDRA_TRUSTED_MODELS"
+    r"|(PYTHON|PYTORCH|TORCH).*|(LC|LD|DYLD|OMP|KMP|MKL|OPENBLAS|NPY|NUMBA|ATEN|RAYON|TOKENIZERS)_.*"
+    r"|PROCESSOR_.*"
+    r"|(OCL|PYOPENCL|POCL|RUSTICL|CUDA|HIP|HSA|ROCR)_.*"  # they decide which device "opencl:0" is
+)
+_WITHHELD = re.compile(r"PASSWORD|SECRET|TOKEN(?!IZERS)|KEY|_URL|CACHE_(DIR|PATH)")
+
+
+class Reach(StrEnum):
+    """What a sandbox computes on."""
+
+    CPU = auto()
+    OPENCL = auto()
+    """It may also use the GPU's device files, and start processes, which are confined like itself."""
+    CLUSTER = auto()
+    """It is not confined: whoever can reach a Ray cluster can run any program on it."""
+
+    @classmethod
+    def of(cls, device: str) -> "Reach":
+        """Return what a sandbox needs for a device such as "cpu", "auto" or "opencl:0"."""
+        return cls.OPENCL if device.startswith(("auto", "opencl")) else cls.CPU
+
+
+class Grant(NamedTuple):
+    """All that a child has besides its pipe, the installed code and a scratch folder.
+
+    A child is used again only for an equal grant, because an input may have taken it over. Each job has its own
+    `serve`, so no child passes from one job to another.
+
+    Attributes:
+        reach: What it computes on.
+        folder: A folder that it may read and write. It is created if it is missing.
+        serve: Answers its `parent.ask`, in a thread of the parent. It may raise HydraError.
+        kernels: Compiles Numba functions in the parent and returns them. The child gets a copy of their cache.
+    """
+
+    reach: Reach = Reach.CPU
+    folder: Path | None = None
+    serve: Callable[[bytes], bytes] | None = None
+    kernels: Callable[[], Sequence[Any]] = tuple
+
+
+NOTHING = Grant()
+
+
+def shortfall(reach: Reach = Reach.CPU) -> str:
+    """Return a warning that says what a sandbox is not kept from on this system, or "" if it is fully confined."""
+    exploit = "a job that exploits a flaw in a library could"
+    if reach is Reach.CLUSTER:
+        return f"scoring on a Ray cluster is not confined, so {exploit} read your wallet; to confine it, omit --ray"
+    if not _is_linux():
+        return f"jobs are confined only on Linux, so {exploit} read your files and your wallet; keep little in it"
+    if not landlock.version():
+        return (
+            f"jobs are not confined without Landlock, so {exploit} read your files and your wallet;"
+            " use Linux 5.13 or later with Landlock enabled, and no container that forbids it"
+        )
+    if not seccomp.is_available():
+        return (
+            f"jobs are not confined without seccomp, so {exploit} use the network and your desktop's services;"
+            " install libseccomp (on Debian and Ubuntu: libseccomp2)"
+        )
+    if reach is Reach.OPENCL:
+        return (
+            f"OpenCL drivers need a wider sandbox, so {exploit} attack the driver, or start confined processes that"
+            " escape the limits on time and memory; the device cpu allows neither"
+        )
+    return ""
+
+
+def inherited_environment(reach: Reach) -> dict[str, str]:
+    """Return the environment variables of this process that a child gets."""
+    names = [name for name in os.environ if _INHERITED.fullmatch(name) and not _WITHHELD.search(name)]
+    if reach is Reach.CLUSTER:
+        names += [name for name in os.environ if name.startswith("RAY_")]
+    environment = {name: os.environ[name] for name in names}
+    environment["PYTHONPATH"] = os.pathsep.join(map(str, _import_path()))  # the child must run the same code
+    return environment
+
+
+def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[str], dict[str, str]]:
+    """Return the command line and the environment of a child that is confined as far as this system allows.
+
+    Args:
+        grant: What the child may reach.
+        scratch: Its folder for temporary files and caches.
+        modules: What it imports first. It can read their packages, wherever those are.
+    """
+    is_confined = _is_linux() and grant.reach is not Reach.CLUSTER
+    call_filter = grant.reach.value if is_confined and seccomp.is_available() else "none"
+    command = python_command("-m", "hydra_node.system.sandbox", str(os.getpid()), call_filter, *modules)
+    environment = inherited_environment(grant.reach) | {"NUMBA_CACHE_DIR": str(scratch)}
+    if not is_confined:
+        return command, environment
+
+    rules = [*_system_rules(grant.reach), *_code_rules(modules), (str(scratch), Access.WRITE)]
+    if grant.folder is not None:
+        rules.append((str(grant.folder.absolute()), Access.WRITE))
+    environment |= {
+        "HYDRA_LANDLOCK_RULES": json.dumps(rules),
+        "HOME": str(scratch),
+        "TMPDIR": str(scratch),
+        "PYTHONUSERBASE": sysconfig.get_config_var("userbase"),  # which would follow HOME
+        "USER": "sandbox",  # or torch looks for the name in /etc/passwd
+        "JOBLIB_MULTIPROCESSING": "0",  # or it warns that /dev/shm is closed
+    }
+    return python_command("-S", landlock.__file__, str(landlock.version()), *command), environment
+
+
+def _is_linux() -> bool:
+    return sys.platform == "linux"
+
+
+def _system_rules(reach: Reach) -> Rules:
+    groups = [(_SYSTEM_FILES, Access.READ), (_LOADERS, Access.RUN), ("dev/null", Access.DEVICE)]
+    if reach is Reach.OPENCL:
+        groups += [(_DRIVER_FILES, Access.READ), (_LINKERS, Access.RUN), (_DRIVER_DEVICES, Access.DEVICE)]
+        groups += [("dev/dri", Access.READ_DIR)]
+    rules: Rules = []
+    for patterns, access in groups:
+        for pattern in patterns.split():
+            rules += [(path, access) for path in glob.glob(f"/{pattern}")]  # noqa: PTH207  it skips closed folders
+    return rules
+
+
+def _code_rules(modules: Sequence[str]) -> Rules:
+    """Allow the interpreter and the installed packages.
+
+    It would be simpler to allow all of `sys.path`. But that has the folder of the user's script or notebook, which may
+    well be the home directory, with the wallet and a password file.
+    """
+    readable = [Path(sys.prefix, "pyvenv.cfg"), Path(sys.base_prefix, "lib"), Path(sysconfig.get_path("stdlib"))]
+    for folder in map(Path, os.environ.get("LD_LIBRARY_PATH", "").split(os.pathsep)):
+        if folder.is_absolute() and folder.name.startswith("lib"):
+            readable.append(folder)
+        elif folder.is_absolute():
+            readable += folder.glob("*.so*")
+
+    packages = set(_locate(PACKAGES | {module.partition(".")[0] for module in modules}))
+    for entry in _import_path():
+        if entry.name in ("site-packages", "dist-packages", "lib-dynload"):
+            readable.append(entry)
+        else:
+            packages.update(_installed_in(entry))
+    return [
+        (python_command()[0], Access.RUN),
+        *((str(path), Access.READ) for path in (*readable, *packages)),
+        *{(str(path.parent), Access.READ_DIR) for path in packages if path.parent.is_dir()},  # an import lists it
+    ]
+
+
+def _import_path() -> list[Path]:
+    return [Path(entry).absolute() for entry in sys.path if entry]  # an empty entry would be the current directory
+
+
+def _locate(names: Iterable[str]) -> Iterator[Path]:
+    """Yield the folder or the file from which a child would import each top-level module."""
+    search = list(map(str, _import_path()))
+    for name in names:
+        spec = PathFinder.find_spec(name, search)
+        if spec is None or spec.origin is None:  # an editable installation has a finder of its own
+            spec = importlib.util.find_spec(name)
+        if spec is not None and spec.origin is not None and spec.has_location:
+            yield from map(Path, spec.submodule_search_locations or [spec.origin])
+
+
+def _installed_in(folder: Path) -> Iterator[Path]:
+    """Yield the files and folders that `pip install --target` has put into a folder."""
+    for record in folder.glob("*.dist-info"):
+        names = {file.parts[0] for file in importlib.metadata.Distribution.at(record).files or ()}
+        yield from (folder / name for name in names - {"..", "/"})

@@ -1,0 +1,61 @@
+"""A child's own folder for temporary files and caches. Caches hold code, so no other process ever loads them."""
+
+import contextlib
+import shutil
+import tempfile
+import weakref
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from filelock import BaseFileLock, FileLock
+
+from hydra_node.system import filesystem
+
+_PREFIX = "hydra-sandbox-"
+
+
+class Scratch(NamedTuple):
+    """A private `folder`, which lasts until `delete` is called or this process ends."""
+
+    folder: Path
+    delete: Callable[[], object]
+
+    @classmethod
+    def create(cls) -> Self:
+        """Create a folder, and delete those that killed processes have left. Raises OSError."""
+        root = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=filesystem.folder_on_disk()))
+        lock = FileLock(root / "lock", thread_local=False)
+        lock.acquire()
+        _delete_abandoned(beside=root)
+        folder = root / "files"
+        folder.mkdir()
+        return cls(folder, weakref.finalize(lock, _delete, root, lock))
+
+    def add_kernels(self, kernels: Iterable[Any]) -> None:
+        """Copy the caches of Numba functions to where a process with this NUMBA_CACHE_DIR looks. Raises OSError."""
+        for kernel in kernels:
+            from numba.core.caching import UserProvidedCacheLocator
+
+            source = Path(kernel.py_func.__code__.co_filename)
+            target = self.folder / UserProvidedCacheLocator.get_suitable_cache_subpath(str(source))
+            target.mkdir(exist_ok=True)
+            for file in Path(kernel.stats.cache_path).glob(f"{source.stem}.*{kernel.__name__}-*.nb[ic]"):
+                shutil.copyfile(file, target / file.name)
+
+
+def _delete(root: Path, lock: BaseFileLock) -> None:
+    filesystem.discard(root / "files")
+    lock.release()  # Windows deletes no open file
+    filesystem.discard(root)
+
+
+def _delete_abandoned(beside: Path) -> None:
+    user = beside.stat().st_uid
+    for root in beside.parent.glob(f"{_PREFIX}*"):
+        with contextlib.suppress(OSError):  # it is in use, or another process has just deleted it
+            # Another user could swap a folder for a link meanwhile. One without "files" is about to be locked.
+            if root.lstat().st_uid == user and (root / "files").exists():
+                lock = FileLock(root / "lock")
+                lock.acquire(blocking=False)
+                _delete(root, lock)

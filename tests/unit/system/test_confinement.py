@@ -1,0 +1,124 @@
+"""On Linux, code in a sandbox reaches nothing but its grant. tests/attacks/test_sandbox_escapes.py has each role's."""
+
+import contextlib
+import os
+import sys
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from pathlib import Path
+
+import psutil
+import pytest
+
+from hydra_node.client import diagnosis
+from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
+from hydra_node.system.sandbox.confinement import Grant, Reach
+from hydra_node.system.sandbox.process import CallLimits, Child, CouldNotCheckError, Sandbox, call_once
+from hydra_node.system.sandbox.scratch import Scratch
+from tests.support import escapes
+from tests.support import sandbox as hostile
+from tests.support.escapes import Targets
+from tests.support.validator.validators import eventually
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux confines a sandbox")
+AMPLE = CallLimits(300, 2**31)
+
+
+@pytest.fixture
+def targets(monkeypatch: pytest.MonkeyPatch) -> Iterator[Targets]:
+    """Decoys in the folder from which the user runs a script."""
+    with escapes.decoys() as decoys, monkeypatch.context() as patch:
+        patch.chdir(decoys.folder)
+        patch.syspath_prepend(decoys.folder)
+        patch.setenv("LD_LIBRARY_PATH", decoys.folder, prepend=os.pathsep)
+        yield decoys
+
+
+def test_every_escape_works_without_confinement(targets: Targets) -> None:
+    assert escapes.attempt(targets) == list(escapes.actions(targets))
+
+
+@pytest.mark.parametrize("reach", [Reach.CPU, Reach.OPENCL])
+def test_no_escape_works_in_a_sandbox(targets: Targets, reach: Reach) -> None:
+    assert call_once(partial(escapes.attempt, targets), AMPLE, Grant(reach)) == []
+
+
+async def test_nor_in_an_early_thread_under_the_first_landlock(
+    targets: Targets, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    code = tmp_path / "sitecustomize.py"
+    code.write_text("from concurrent.futures import *\npool = ThreadPoolExecutor(1)\npool.submit(int).result()")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(landlock, "version", lambda: 1)
+    sandbox = Sandbox()
+    assert await sandbox.call(partial(escapes.attempt_in_early_thread, targets), AMPLE) == []
+    await sandbox.call(partial(escapes.empty_by_reading, str(code)), AMPLE)
+    assert code.read_text()
+    assert await sandbox.call(partial(escapes.fork), AMPLE) == 0
+    sandbox.close(reuse=False)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("missing", "still_fails"), [("seccomp", "read the wallet"), ("Landlock", "use UDP")])
+def test_doctor_names_a_missing_layer_and_the_other_one_holds(
+    targets: Targets, monkeypatch: pytest.MonkeyPatch, missing: str, still_fails: str
+) -> None:
+    assert "warning" not in diagnosis.check_sandbox()
+    if missing == "seccomp":
+        monkeypatch.setattr(seccomp, "LIBRARY", "libmissing.so")
+    else:
+        monkeypatch.setattr(landlock, "version", lambda: 0)
+    assert f"not confined without {missing}" in diagnosis.check_sandbox()
+    assert still_fails not in call_once(partial(escapes.attempt, targets), AMPLE)
+
+
+async def test_a_process_that_a_driver_starts_ends_with_the_child() -> None:
+    assert "processes" in confinement.shortfall(Reach.OPENCL)
+    sandbox = Sandbox(Grant(Reach.OPENCL))
+    started = await sandbox.call(partial(escapes.fork), AMPLE)
+    sandbox.close(reuse=False)
+
+    def has_ended() -> bool:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            return psutil.Process(started).status() == psutil.STATUS_ZOMBIE
+        return True
+
+    await eventually(has_ended, "the end of the process")
+
+
+async def test_two_jobs_share_neither_a_child_nor_a_cache() -> None:
+    with Sandbox(Grant(serve=bytes.upper)) as first:
+        cache = (await first.call(partial(hostile.environment), AMPLE))["NUMBA_CACHE_DIR"]
+    with Sandbox(Grant(serve=bytes.lower)) as second, pytest.raises(CouldNotCheckError, match="PermissionError"):
+        await second.call(partial(hostile.hang_after_creating, f"{cache}/kernel"), AMPLE)
+
+
+def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -> None:
+    asked, released = threading.Event(), threading.Event()
+
+    def serve(query: bytes) -> bytes:
+        asked.set()
+        released.wait()
+        return query
+
+    child = Child.start(Grant(serve=serve))
+    with ThreadPoolExecutor(1) as thread:
+        asking = thread.submit(child.ask, partial(parent.ask, b"block"), AMPLE)
+        assert asked.wait(AMPLE.seconds)
+        opened = [str(each.readlink()) for each in Path(f"/proc/{child.process.pid}/fd").iterdir()]
+        child.kill()
+        released.set()
+        assert isinstance(asking.exception(), CouldNotCheckError)
+    assert all(name.startswith(("pipe:", "/proc/")) for name in opened), opened
+
+
+def test_the_scratch_folder_of_a_killed_process_is_deleted() -> None:
+    in_use = Scratch.create()
+    abandoned = Path(f"{in_use.folder.parent}-abandoned")
+    (abandoned / "files").mkdir(parents=True)
+    Scratch.create().delete()
+    assert in_use.folder.exists() and not abandoned.exists()
+    in_use.delete()
+    assert not in_use.folder.parent.exists()
