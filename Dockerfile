@@ -10,7 +10,7 @@ COPY requirements.lock ./
 RUN pip install --no-cache-dir --constraint requirements.lock uv \
     && python -m venv /opt/hydra \
     && uv pip install --no-cache --python /opt/hydra/bin/python --constraint requirements.lock \
-        --no-deps --torch-backend "$TORCH" torch
+        --compile-bytecode --no-deps --torch-backend "$TORCH" torch
 COPY pyproject.toml README.md LICENSE ./
 COPY node node
 COPY validator validator

@@ -16,8 +16,8 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
-from hydra_node.compute.kernels import compile_kernels
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError

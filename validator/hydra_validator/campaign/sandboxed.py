@@ -12,7 +12,7 @@ from functools import cache, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
-from hydra_node.compute.kernels import compile_kernels
+from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.datasets import items, merkle, sealing
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient

@@ -129,18 +129,22 @@ class IpfsClient:
         """
         leaves: dict[Cid, bytes] = {}
 
+        def flush() -> None:
+            if leaves:
+                self.put_blocks(Multicodec.RAW, leaves)
+                leaves.clear()
+
         def put(cid: Cid, block: bytes) -> None:
             if cid.codec is not Multicodec.RAW:
+                flush()  # a sandbox may link only to blocks that it has already written
                 self.put_block(cid, block)
                 return
             leaves[cid] = block
             if len(leaves) == _BLOCKS_PER_REQUEST:
-                self.put_blocks(Multicodec.RAW, leaves)
-                leaves.clear()
+                flush()
 
         root = _split_into_blocks(content, put)
-        if leaves:
-            self.put_blocks(Multicodec.RAW, leaves)
+        flush()
         if pin:
             self.pin(root)
         return root

@@ -23,11 +23,11 @@ from typing import Self, TypeVar
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
 from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.exact.execution import CPU, cancellation_check
-from hydra_node.compute.kernels import compile_kernels
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import CACHE_BYTES
