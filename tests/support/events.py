@@ -1,9 +1,11 @@
 """Contract events for tests that have no chain."""
 
 import dataclasses
+import sys
 from typing import Any
 
 from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.index import EventIndex
 
 LOCATION = {
     "block": 1,
@@ -21,18 +23,19 @@ def make_event(kind: type[E], /, **values: Any) -> E:
     return kind(**(unset | LOCATION | values))
 
 
-class FakeHistory:
-    """An `EventStore` that holds the given events, all of them final."""
+class FakeHistory(EventIndex):
+    """An `EventStore` without a chain. It holds the given events, all of them final."""
 
     def __init__(self, *events: Event) -> None:
-        self.events = list(events)
+        super().__init__()
+        self.replace_from(0, events, sys.maxsize)
 
     def refresh(self) -> None:
         pass
 
-    def all(self) -> list[Event]:
-        return self.events
-
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
-        fitting = (each for each in self.events if isinstance(each, kind))
-        return [each for each in fitting if all(getattr(each, key) == value for key, value in values.items())]
+    def emit(self, kind: type[E], /, **values: Any) -> E:
+        """Add an event in a block of its own."""
+        block = self.count + 1
+        event = make_event(kind, **{"block": block, "block_hash": block.to_bytes(32), "timestamp": block} | values)
+        self.replace_from(block, [event], sys.maxsize)
+        return event

@@ -72,14 +72,15 @@ class Validator:
     async def _serve_jobs(self) -> None:
         watch = self.services.watch
         policy = self.policy or Policy(watch.client.currency)
-        seen: set[int] = set()
+        served = 0  # jobs are numbered from one, without gaps
         async with asyncio.TaskGroup() as group:
             while True:
                 await watch.next_update()
-                for job_id in {event.job_id for event in watch.find(JobOpened, final=True)} - seen:
-                    seen.add(job_id)
-                    agent = self.agent_class(judge_for(self.services, job_id), self.secrets, policy)
-                    group.create_task(agent.run(), name=f"job {job_id}")
+                newest = watch.client.history.latest(JobOpened, final=True)
+                while newest and served < newest.job_id:
+                    served += 1
+                    agent = self.agent_class(judge_for(self.services, served), self.secrets, policy)
+                    group.create_task(agent.run(), name=f"job {served}")
 
     def _announce(self) -> None:
         host = self.services.host
@@ -116,9 +117,11 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
     async with in_background(watch.run()):
         await watch.until_time(1)
         judge = judge_for(services, job_id)
-        results = [
-            each for each in history.all() if isinstance(each, ResultProposed | RoundSettled) and each.job_id == job_id
+        results: list[ResultProposed | RoundSettled] = [
+            *history.find(ResultProposed, job_id=job_id),
+            *history.find(RoundSettled, job_id=job_id),
         ]
+        results.sort(key=lambda event: event.position())
         if not results:
             raise NoResultError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
         deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainerJoined
+from hydra_node.chain.bindings.events import Accused, RoundSettled
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.client.account import require_tokens
@@ -27,6 +27,7 @@ from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.inputs import open_program
+from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.roles.sponsor import evaluations
 from hydra_node.roles.sponsor.outcome import records, wording
 from hydra_node.system import extras
@@ -73,8 +74,7 @@ class Job(Escrowed["Job"]):
         terms = client.training.terms(number)
         head = head_of(client.history, number)
         accusations = client.history.find(Accused, job_id=number)
-        joined = dict.fromkeys(event.trainer for event in client.history.find(TrainerJoined, job_id=number))
-        trainers = [account for account in joined if any(client.training.trainer(number, account).peer_key)]
+        trainers = list(enrollment_of(client, number).joined_in)
 
         async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
             async with Node(self._session).ephemeral(client) as host:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, opening, phase_of
-from hydra_node.chain.contracts.projection import project_events
+from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client.arguments import require_type
@@ -54,7 +54,7 @@ def summaries(session: Session, kind: Kind) -> list[Summary]:
     """Return all jobs of one kind, oldest first."""
     client = session.reader
     client.history.refresh()
-    projection = project_events(client.history.all())
+    projection = projection_of(client.history)
     jobs = {number: job for number, job in projection.jobs.items() if job.kind == kind}
     titles = {number: _cached_title(session, number) for number in jobs}
     missing = [number for number in jobs if titles[number] is None]

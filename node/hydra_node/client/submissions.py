@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.actions import max_submission_fee, submission_fee
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
@@ -245,7 +245,7 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     address = session.address
     client = session.reader
     client.history.refresh()
-    projection = project_events(client.history.all())
+    projection = projection_of(client.history)
     now = chain_time(client.rpc)
     finality = finality_seconds(client)
     found = []

@@ -47,7 +47,7 @@ async def claim_job(client: ChainClient, ipfs: IpfsClient, job_id: int) -> int:
 def settle_bonds(client: ChainClient, **filters: int) -> None:
     """Settle the bonds that this account paid in ended campaigns. `filters` selects `Committed` events. Blocking."""
     history = client.history
-    settled = {event.submission_id for event in history.find(BondSettled)}
+    settled = {event.submission_id for event in history.find(BondSettled, payer=client.address)}
     for event in history.find(Committed, final=False, payer=client.address, **filters):
         if event.submission_id not in settled and job_state(history, event.job_id).ended_at:
             try:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, RoundSummary, project_events
+from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of
 
 
 def assert_projection_matches_contracts(client: ChainClient) -> None:
     """Compare every job, campaign, submission, round, root and claim."""
     client.history.refresh()
-    held = project_events(client.history.all())
+    held = projection_of(client.history)
     assert held.jobs == {number: client.escrow.job(number) for number in range(1, client.escrow.job_count() + 1)}
     assert held.trainings == {number: client.training.terms(number) for number in held.trainings}
     for number, campaign in held.campaigns.items():

@@ -10,7 +10,7 @@ from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
 from hydra_node.chain.enums import Review
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import E
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.datasets import sharded
@@ -29,6 +29,7 @@ from hydra_validator.audit.settlement import Holdings, Reports
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import Inputs
 from hydra_validator.committee.workers import Workers
+from tests.support.events import FakeHistory
 from tests.support.ipfs.server import serving
 from tests.support.training.programs import publish
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, Step, Swarm, program, wallet_of
@@ -37,32 +38,12 @@ JOB_ID, RATE, QUORUM = 7, 10, 12
 CHAIN_ID, REGISTRY = 1337, "0x" + "11" * 20
 
 
-class History:
-    """The reading half of an `EventStore`, with one event in each block."""
-
-    def __init__(self) -> None:
-        self._events: list[Event] = []
-
-    def emit(self, kind: type[E], /, **values: Any) -> E:
-        block = len(self._events) + 1
-        event = kind(block, block.to_bytes(32), b"", 0, 0, block, **values)
-        self._events.append(event)
-        return event
-
-    def all(self) -> list[Event]:
-        return list(self._events)
-
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
-        of_kind = [event for event in self._events if isinstance(event, kind)]
-        return [event for event in of_kind if all(getattr(event, key) == value for key, value in values.items())]
-
-
 class RecordedJob:
     """The job `program()`, as seen by a validator whose `bench` has all files in `ipfs`, and no peers."""
 
     def __init__(self, folder: Path, ipfs: IpfsClient, store: BlockStore, api: str) -> None:
         self.ipfs = ipfs
-        self.history = History()
+        self.history = FakeHistory()
         self.client = MagicMock(history=self.history)
         self.client.deployment.configure_mock(chain_id=CHAIN_ID, fingerprint="deployment")
         self.client.training.address = REGISTRY

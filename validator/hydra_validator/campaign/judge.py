@@ -461,7 +461,8 @@ class CampaignJudge(Judge):
         await self._host.fetch(cid, timeout=self._stall_seconds)
         document = await asyncio.to_thread(lambda: dag.decode(self._host.store.get(cid), allow_links=False))
         found = await asyncio.to_thread(report.verify, document, result.root, result.total)
-        if found.job != self.job_id or (found.challenger and self._find(ResultProposed, result=result)):
+        was_proposed = any(event.result == result for event in self._find(ResultProposed))
+        if found.job != self.job_id or (found.challenger and was_proposed):
             raise InvalidScoresError("the report is for another campaign, or reimburses an appeal that it precedes")
         return found
 

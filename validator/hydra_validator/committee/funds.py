@@ -73,7 +73,8 @@ async def maintain_weights(services: Services) -> None:
     pause = RETRY_SECONDS
     while True:
         await watch.next_update()
-        changes = sum(len(watch.find(kind)) for kind in (LeaseChanged, WeightChanged, Slashed))  # a deposit renews
+        # A deposit renews the lease, so it counts too.
+        changes = [watch.client.history.latest(kind) for kind in (LeaseChanged, WeightChanged, Slashed)]
         if changes == seen and watch.now < due_at:
             continue
         seen = changes
@@ -107,15 +108,15 @@ def _lapse_others(services: Services) -> float:
     watch = services.watch
     client = watch.client
     others = validator_weights(client.history).keys() - {client.address}
-    leases = {event.operator: event for event in watch.find(LeaseChanged) if event.operator in others}
+    leases = [client.history.latest(LeaseChanged, operator=operator) for operator in others]
     delay = watch.turn_seconds * sum(each < client.address for each in others)  # so that usually only one pays
     due_at = math.inf
-    for operator, lease in leases.items():
+    for lease in filter(None, leases):
         if watch.now < lease.lease_end + delay:
             due_at = min(due_at, lease.lease_end + delay)
             continue
         try:
-            client.send(client.stakes.call("lapse", operator, gas=_WEIGHT_GAS))
+            client.send(client.stakes.call("lapse", lease.operator, gas=_WEIGHT_GAS))
         except RevertedError as error:
             if error.error_name != "NothingToLapse":  # it has just renewed, or another validator was faster
                 raise
@@ -136,16 +137,17 @@ def _mature(services: Services) -> float:
 
 def _limit_weights(client: ChainClient) -> None:
     """Take away the weight of anybody's stake that was slashed."""
-    weights = validator_weights(client.history)
-    for operator in {event.operator for event in client.history.find(Slashed, role=Role.VALIDATOR)}:
-        if weights.get(operator, 0) > client.stakes.stake_of(Role.VALIDATOR, operator):
+    for operator, weight in validator_weights(client.history).items():
+        was_slashed = client.history.latest(Slashed, role=Role.VALIDATOR, operator=operator)
+        if was_slashed and weight > client.stakes.stake_of(Role.VALIDATOR, operator):
             client.stakes.limit_weight(operator)
 
 
 def collect_fees(client: ChainClient, job_id: int) -> int:
     """Finish crediting a job's voters, then collect all that the escrow owes, and return that in wei. Blocking."""
     # Earlier jobs leave it to the latest, or each restart would cost a request for every job in history.
-    is_due = client.history.find(JobEnded, final=True)[-1].job_id == job_id
+    last_ended = client.history.latest(JobEnded, final=True)
+    is_due = last_ended is not None and last_ended.job_id == job_id
     for vote in client.history.find(VoteOpened, job_id=job_id):
         was_suspended = client.history.find(PayoutSuspended, vote_id=vote.vote_id)  # a jury may exceed one transaction
         has_voted = client.history.find(BallotRevealed, vote_id=vote.vote_id, validator=client.address)

@@ -88,13 +88,18 @@ async def fetch_results(services: Services) -> None:
     It has computed most of them itself, but it may have missed the last vote or have been outvoted.
     """
     watch = services.watch
-    retry_at = dict[int, float]()
+    history = watch.client.history
+    seen: set[JobEnded] = set()
+    retry_at: dict[int, int] = {}
     while True:
         await watch.next_update()
-        for job_id in (event.job_id for event in watch.find(JobEnded, final=True)):
-            if retry_at.get(job_id, 0) > watch.now:
-                continue
-            retry_at[job_id] = float("inf")
+        ended = history.latest(JobEnded, final=True)
+        while ended and ended not in seen:  # back to where the last poll began
+            seen.add(ended)
+            retry_at[ended.job_id] = 0
+            ended = history.latest(JobEnded, before=ended)
+        for job_id in [job_id for job_id, time in retry_at.items() if time <= watch.now]:
+            del retry_at[job_id]
             try:
                 if not _has_expired(services, job_id):
                     await _fetch_result(services, job_id)
@@ -120,10 +125,10 @@ async def _fetch_result(services: Services, job_id: int) -> None:
 async def delete_expired(services: Services) -> None:
     """Delete expired data daily and whenever a job ends, until canceled."""
     watch = services.watch
-    checked = (-1, -1)
+    checked = None
     while True:
         await watch.next_update()
-        current = (len(watch.find(JobEnded, final=True)), watch.now // DAY_SECONDS)
+        current = (watch.client.history.latest(JobEnded, final=True), watch.now // DAY_SECONDS)
         if current != checked:
             checked = current
             try:

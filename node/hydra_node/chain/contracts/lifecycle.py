@@ -9,7 +9,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Declined, JobOpened, JobUpdated, RoundSettled
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import Kind, Stage, State
 from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
@@ -102,10 +102,10 @@ def end_reason(history: EventStore, job_id: int) -> str:
 
 
 def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
-    events = history.find(kind, job_id=job_id)
-    if not events:
+    event = history.latest(kind, job_id=job_id)
+    if event is None:
         raise HydraError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
-    return events[-1]
+    return event
 
 
 # Display names and phases of campaigns and training jobs.
@@ -136,7 +136,7 @@ def current_phase(client: ChainClient, number: int) -> Phase:
     """Return a job's phase at the latest block. Blocking. Raises HydraError."""
     client.history.refresh()
     opening(client.history, number)
-    return phase_of(project_events(client.history.all()), chain_time(client.rpc), number)
+    return phase_of(projection_of(client.history), chain_time(client.rpc), number)
 
 
 def phase_of(projection: Projection, now: int, number: int) -> Phase:

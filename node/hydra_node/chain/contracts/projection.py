@@ -1,13 +1,15 @@
-"""Contract state reconstructed from events, as a pure function. Amounts are in wei and times in chain seconds."""
+"""Contract state folded from events. Amounts are in wei and times in chain seconds."""
 
 import math
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, fields, replace
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
-from hydra_node.chain.enums import Review, Stage, SubmissionState
+from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
 from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
 
@@ -20,7 +22,7 @@ class CampaignSummary:
     reveal_end: int
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class SubmissionSummary:
     """A data submission. Until it is revealed, `item_count` is what its commitment allows."""
 
@@ -30,7 +32,7 @@ class SubmissionSummary:
     item_count: int = 0
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class RoundSummary:
     """A job's latest round. `appeal_end` is zero unless a committee's result is pending."""
 
@@ -53,13 +55,38 @@ class Projection:
     claimed: dict[tuple[int, str], int] = field(default_factory=dict)
 
 
-def project_events(history: Iterable[Event]) -> Projection:
-    """Fold all events of a deployment, given in chain order, into a new projection."""
-    result = Projection()
-    for event in history:
+def projection_of(history: EventStore) -> Projection:
+    """Return the state of all jobs as of the last refresh of `history`. Later refreshes do not change it."""
+    return history.fold(_PROJECTION)
+
+
+def _project(previous: Projection, new: Sequence[Event]) -> Projection:
+    state = Projection(*(getattr(previous, each.name).copy() for each in fields(Projection)))
+    for event in new:
         for apply in (_job, _campaign, _round):
-            apply(result, event)
-    return result
+            apply(state, event)
+    return state
+
+
+_PROJECTION = Fold(
+    (
+        events.JobUpdated,
+        events.TrainingOpened,
+        events.Claimed,
+        events.CampaignOpened,
+        events.Committed,
+        events.Revealed,
+        events.Revoked,
+        events.VoteOpened,
+        events.VoteRescheduled,
+        events.ResultProposed,
+        events.AppealDecided,
+        events.RoundSettled,
+        events.RoundFailed,
+    ),
+    Projection(),
+    _project,
+)
 
 
 def _job(state: Projection, event: Event) -> None:
@@ -86,38 +113,97 @@ def _campaign(state: Projection, event: Event) -> None:
             state.submissions[event.submission_id] = SubmissionSummary(
                 event.job_id, event.contributor, item_count=event.item_count
             )
-        case events.Revealed():
-            state.submissions[event.submission_id].state = SubmissionState.REVEALED
-            state.submissions[event.submission_id].item_count = event.item_count
-        case events.Revoked():
-            state.submissions[event.submission_id].state = SubmissionState.REVOKED
+        case events.Revealed(submission_id=number):
+            committed = state.submissions[number]
+            state.submissions[number] = replace(committed, state=SubmissionState.REVEALED, item_count=event.item_count)
+        case events.Revoked(submission_id=number):
+            state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVOKED)
 
 
 def _round(state: Projection, event: Event) -> None:
+    rounds = state.rounds
     match event:
-        case events.VoteOpened():
+        case events.VoteOpened(job_id=number):
             state.vote_ends[event.vote_id] = event.vote.reveal_end
-            current = state.rounds.setdefault(event.job_id, RoundSummary())
-            current.stage = Stage.VOTING
-            current.vote_id = event.vote_id
+            rounds[number] = replace(rounds.get(number, RoundSummary()), stage=Stage.VOTING, vote_id=event.vote_id)
         case events.VoteRescheduled():
             state.vote_ends[event.vote_id] = event.reveal_end
-        case events.ResultProposed():
-            current = state.rounds.get(event.job_id, RoundSummary())
-            current.stage = Stage.APPEALABLE
-            current.appeal_end = event.appeal_end
-        case events.AppealDecided() if event.review < Review.REPLACED:
-            state.rounds.get(event.job_id, RoundSummary()).stage = Stage.APPEALABLE
-        case events.AppealDecided() | events.RoundSettled() | events.RoundFailed():
-            current = state.rounds.get(event.job_id, RoundSummary())
-            current.stage = Stage.IDLE
-            current.appeal_end = 0
+        case events.ResultProposed(job_id=number) if number in rounds:
+            rounds[number] = replace(rounds[number], stage=Stage.APPEALABLE, appeal_end=event.appeal_end)
+        case events.AppealDecided(job_id=number) if number in rounds and event.review < Review.REPLACED:
+            rounds[number] = replace(rounds[number], stage=Stage.APPEALABLE)
+        case events.AppealDecided() | events.RoundSettled() | events.RoundFailed() if event.job_id in rounds:
+            rounds[event.job_id] = replace(rounds[event.job_id], stage=Stage.IDLE, appeal_end=0)
     if isinstance(event, events.RoundSettled):
         state.rewards[event.job_id] = event.result
 
 
+def running_jobs(history: EventStore) -> Mapping[int, events.JobOpened]:
+    """Return the opening of each campaign and training job that has not ended, by job ID, oldest first."""
+    return history.fold(_RUNNING_JOBS)
+
+
+def _track_jobs(
+    previous: dict[int, events.JobOpened], new: Sequence[events.JobOpened | events.JobEnded]
+) -> dict[int, events.JobOpened]:
+    running = previous.copy()
+    for event in new:
+        if isinstance(event, events.JobOpened):
+            running[event.job_id] = event
+        else:
+            running.pop(event.job_id, None)
+    return running
+
+
+_RUNNING_JOBS: Fold[dict[int, events.JobOpened]] = Fold((events.JobOpened, events.JobEnded), {}, _track_jobs)
+
+
+def last_weight_changes(history: EventStore) -> Mapping[str, events.WeightChanged]:
+    """Return the last change of weight of everybody who has ever been a validator, by wallet."""
+    return history.fold(_WEIGHT_CHANGES)
+
+
+def _track_weights(
+    previous: dict[str, events.WeightChanged], new: Sequence[events.WeightChanged]
+) -> dict[str, events.WeightChanged]:
+    return previous | {event.operator: event for event in new}
+
+
+_WEIGHT_CHANGES: Fold[dict[str, events.WeightChanged]] = Fold((events.WeightChanged,), {}, _track_weights)
+
+
 def validator_weights(history: EventStore, time: float = math.inf) -> dict[str, int]:
     """Return the matured stake of every validator that had any at a chain time, by default the latest."""
-    changes = history.find(events.WeightChanged)
-    latest = {event.operator: event.weight for event in changes if event.timestamp <= time}
-    return {validator: weight for validator, weight in latest.items() if weight}
+    weights = {}
+    for validator, last in last_weight_changes(history).items():
+        change: events.WeightChanged | None = last
+        if last.timestamp > time:
+            change = history.latest(events.WeightChanged, before=history.first_after(time), operator=validator)
+        if change and change.weight:
+            weights[validator] = change.weight
+    return weights
+
+
+def staked_wallets(history: EventStore, role: Role, minimum: int) -> frozenset[str]:
+    """Return the wallets whose active stake in a role is at least `minimum` wei, which must be positive."""
+    _, wallets = history.fold(_STAKES, minimum, role=role)
+    return wallets
+
+
+_Stakes = tuple[Counter[str], frozenset[str]]  # every wallet's stake, and the wallets that have the minimum
+
+
+def _track_stakes(
+    previous: _Stakes, new: Sequence[events.Staked | events.WithdrawRequested | events.Slashed], minimum: int
+) -> _Stakes:
+    amounts, wallets = previous
+    amounts = amounts.copy()
+    for event in new:
+        amounts[event.operator] += event.amount if isinstance(event, events.Staked) else -event.amount
+    candidates = wallets | {event.operator for event in new}
+    return amounts, frozenset(wallet for wallet in candidates if amounts[wallet] >= minimum)
+
+
+_STAKES: Fold[_Stakes] = Fold(
+    (events.Staked, events.WithdrawRequested, events.Slashed), (Counter(), frozenset()), _track_stakes
+)

@@ -15,12 +15,12 @@ import threading
 from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, cast
 
 from hydra_node.chain.database import open_database, transaction
-from hydra_node.chain.events.base import E, Event, JobEvent
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.index import EventIndex
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
@@ -52,8 +52,8 @@ class _Progress:
     anchor_hash: str
 
 
-class EventStore:
-    """All events of a deployment, in chain order. Thread-safe; several processes may share the file.
+class EventStore(EventIndex):
+    """All events of a deployment, as of the last `refresh`. Thread-safe; several processes may share the file.
 
     Args:
         log: Source of logs.
@@ -67,6 +67,7 @@ class EventStore:
     def __init__(
         self, log: EventLog, path: Path | None = None, *, finality: int = 0, depth: int = DEPTH, may_lag: bool = False
     ) -> None:
+        super().__init__()
         self._log = log
         self._path = path
         self._finality = finality
@@ -76,10 +77,6 @@ class EventStore:
         with self._translate_errors():
             schema = _SCHEMA.format(first=log.first)
             self._db = _open_file(path, schema) if path else open_database(None, schema)
-        self._events: list[Event] = []
-        # Events by type and job (None: any), and the last final block. Replaced as a whole, so that queries never
-        # wait for a refresh.
-        self._index: tuple[dict[tuple[type[Event], int | None], list[Event]], int] = ({}, -1)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
         self._head = -1
@@ -88,32 +85,6 @@ class EventStore:
         """Close the database."""
         with self._lock:
             self._db.close()
-
-    def all(self) -> list[Event]:
-        """Return all events as of the last refresh."""
-        with self._lock:
-            return list(self._events)
-
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
-        """Return the matching events in chain order: `history.find(JobOpened, job_id=3)`.
-
-        Args:
-            kind: Class from `chain.bindings.events`.
-            final: Whether to return only finalized events.
-            **values: Required values of the event's fields.
-
-        Raises:
-            TypeError: The event has no such field.
-        """
-        unknown = values.keys() - {field.name for field in fields(kind)}
-        if unknown:
-            raise TypeError(f"{kind.__name__} has no field {', '.join(sorted(unknown))}")
-        index, last = self._index
-        return [
-            cast(E, event)
-            for event in index.get((kind, values.get("job_id")), ())
-            if (not final or event.block <= last) and all(getattr(event, key) == value for key, value in values.items())
-        ]
 
     def refresh(self) -> None:
         """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""
@@ -135,8 +106,8 @@ class EventStore:
             return min(progress.next, self._head - self._depth + 1)
         start = progress.anchor + 1
         anchor_stays = self._head < progress.anchor + 2 * self._depth
-        # Hosted endpoints serve as few as five blocks at a time, so blocks that have not changed are not read again.
-        if self._may_lag and anchor_stays:
+        # Unchanged blocks are not read again: anybody can fill them, and hosted endpoints serve as few as five at once.
+        if anchor_stays:
             start = max(start, self._last_unchanged() + 1)
         return min(progress.next, start, self._head)
 
@@ -197,7 +168,7 @@ class EventStore:
             reached = batch.last + 1 if to_the_end else max(known, batch.last + 1)
             if reached != known:
                 db.execute("UPDATE progress SET next = ?", (reached,))
-            self._load()
+            self._load(batch.first)
 
     def _reset(self) -> None:
         with transaction(self._db) as db:
@@ -207,26 +178,23 @@ class EventStore:
                 (self._log.first,),
             )
 
-    def _load(self) -> None:
-        """Load the rows that any process has written since the last load."""
+    def _load(self, first_read: int) -> None:
+        """Load the rows that may have changed, given the first block that was just read from the chain."""
         progress = self._progress()
         self._log.observe(progress.next - 1)
         start = self._log.first
         if self._loaded is not None and self._loaded[0] == progress.generation:
             start = self._loaded[1] + 1
+        # A refresh skips the blocks that this process has found unchanged, and those below the anchor. So only if the
+        # anchor has moved can another process have handled a reorg that this one has not seen.
+        if progress.anchor_hash and self._loaded == (progress.generation, progress.anchor):
+            start = max(start, first_read)
         rows = self._db.execute(
             "SELECT raw, timestamp FROM logs WHERE block >= ? ORDER BY block, position", (start,)
         ).fetchall()
-        known = {(event.block_hash, event.log_index): event for event in self._events if event.block >= start}
-        kept = [event for event in self._events if event.block < start]
+        known = {(event.block_hash, event.log_index): event for event in self.all(start)}
         decoded = (self._event(raw, timestamp, known) for raw, timestamp in rows)
-        self._events = kept + [event for event in decoded if event is not None]
-        index: dict[tuple[type[Event], int | None], list[Event]] = {}
-        for event in self._events:
-            index.setdefault((type(event), None), []).append(event)
-            if isinstance(event, JobEvent):
-                index.setdefault((type(event), event.job_id), []).append(event)
-        self._index = index, self._head - self._finality
+        self.replace_from(start, [event for event in decoded if event is not None], self._head - self._finality)
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
     def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event | None:

@@ -4,11 +4,11 @@ An invitation is known by its key. That is the invited contributor's address or,
 key that the link contains. The registry enforces every rule; these functions only read what it has admitted.
 """
 
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import Committed, InvitationRevoked, Invited
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.protocol.campaigns.scores import Standing
 
@@ -45,41 +45,70 @@ def invitation_of(event: Invited) -> CampaignInvitation:
     return CampaignInvitation(event.invitation, contributor, event.max_items, paid_first=not event.late)
 
 
-def invitations(history: EventStore, campaign: int) -> dict[str, CampaignInvitation]:
-    """Return the invitations that are not revoked, by key."""
-    events: list[Event] = [
-        *history.find(Invited, job_id=campaign),
-        *history.find(InvitationRevoked, job_id=campaign),
-        *history.find(Committed, job_id=campaign),
-    ]
-    found: dict[str, CampaignInvitation] = {}
-    for event in sorted(events, key=Event.position):
-        match event:
-            case Invited():
-                found[event.invitation] = invitation_of(event)
-            case InvitationRevoked():
-                found.pop(event.invitation, None)
-            case Committed(invitation=key) if key in found:
-                used = found[key].used_items + event.item_count
-                found[key] = replace(found[key], contributor=event.contributor, used_items=used)
+def invitations(history: EventStore, campaign: int, keys: Iterable[str] | None = None) -> dict[str, CampaignInvitation]:
+    """Return the invitations that are not revoked, by key.
+
+    A sponsor can make any number of them for gas alone, so a poll or a request must name the `keys` that it needs.
+    """
+    if keys is None:
+        keys = (event.invitation for event in history.find(Invited, job_id=campaign))
+    found = {}
+    for key in dict.fromkeys(keys):
+        invited = history.latest(Invited, job_id=campaign, invitation=key)
+        revoked = history.latest(InvitationRevoked, job_id=campaign, invitation=key)
+        if invited is None or (revoked and revoked.position() > invited.position()):
+            continue
+        found[key] = invitation_of(invited)
+        # A used invitation cannot be revoked, so all of these belong to the latest one.
+        commits = history.find(Committed, job_id=campaign, invitation=key)
+        if commits:
+            used = sum(each.item_count for each in commits)
+            found[key] = replace(found[key], contributor=commits[-1].contributor, used_items=used)
     return found
 
 
 def promised_items(history: EventStore, campaign: int) -> int:
     """Return the most items that are paid before those of strangers. It cannot grow once a stranger has committed."""
-    return sum(each.max_items for each in invitations(history, campaign).values() if each.paid_first)
+    return history.fold(_PROMISED_ITEMS, history, job_id=campaign)
+
+
+def _add_promises(total: int, new: Sequence[Invited | InvitationRevoked], history: EventStore) -> int:
+    for event in new:
+        match event:
+            case Invited(late=False):
+                total += event.max_items
+            case InvitationRevoked():
+                invited = history.latest(Invited, before=event, job_id=event.job_id, invitation=event.invitation)
+                if invited and not invited.late:
+                    total -= invited.max_items
+    return total
+
+
+_PROMISED_ITEMS = Fold((Invited, InvitationRevoked), 0, _add_promises)
 
 
 def committed_items(history: EventStore, campaign: int) -> int:
     """Return how much of a campaign's room for items is taken."""
-    return sum(each.item_count for each in history.find(Committed, job_id=campaign))
+    return history.fold(_COMMITTED_ITEMS, job_id=campaign)
 
 
-def standings(history: EventStore, campaign: int) -> dict[int, Standing]:
+_COMMITTED_ITEMS: Fold[int] = Fold((Committed,), 0, lambda total, new: total + sum(each.item_count for each in new))
+
+
+def standings(history: EventStore, campaign: int) -> Mapping[int, Standing]:
     """Return the standing of each submission by its ID. It is fixed at the commitment."""
-    commits = history.find(Committed, job_id=campaign)
-    by_key = {ZERO_ADDRESS: Standing.STRANGER}
-    # The latest event counts: a key can be invited again after a revocation, but not after it has been used.
-    for invited in history.find(Invited, job_id=campaign):
-        by_key[invited.invitation] = Standing.INVITED_LATE if invited.late else Standing.INVITED
-    return {each.submission_id: by_key[each.invitation] for each in commits}
+    return history.fold(_STANDINGS, history, job_id=campaign)
+
+
+def _add_standings(previous: dict[int, Standing], new: Sequence[Committed], history: EventStore) -> dict[int, Standing]:
+    found = previous.copy()
+    for commit in new:
+        invited = history.latest(Invited, before=commit, job_id=commit.job_id, invitation=commit.invitation)
+        if invited is None:
+            found[commit.submission_id] = Standing.STRANGER
+        else:
+            found[commit.submission_id] = Standing.INVITED_LATE if invited.late else Standing.INVITED
+    return found
+
+
+_STANDINGS: Fold[dict[int, Standing]] = Fold((Committed,), {}, _add_standings)

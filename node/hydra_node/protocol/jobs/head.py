@@ -4,12 +4,14 @@ The committee moves the head in two ways, by certifying steps and by restarting 
 module reads those moves from the chain's events.
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.events import Certified, Restarted
 from hydra_node.chain.bindings.structs import Attempt, Certificate
 from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
 LEAD_SEGMENTS = 2
@@ -101,21 +103,20 @@ def head_of(history: EventStore, job_id: int, before: Event | None = None, *, fi
 
     With `final`, only moves count that no reorganization of the chain can take back.
     """
-    moves: list[Certified | Restarted] = [
-        *history.find(Certified, final=final, job_id=job_id),
-        *history.find(Restarted, final=final, job_id=job_id),
-    ]
-    restarts: list[Restart] = []
-    certifications: list[Certification] = []
-    step = 0
-    link = Head().link
-    for move in sorted(moves, key=Event.position):
-        if before is not None and move.position() >= before.position():
-            break
+    return history.fold(_HEAD, before=before, final=final, job_id=job_id)
+
+
+def _advance(head: Head, moves: Sequence[Certified | Restarted]) -> Head:
+    restarts = list(head.restarts)
+    certifications = list(head.certifications)
+    step = head.step
+    for move in moves:
         if isinstance(move, Restarted):
             restarts.append(Restart(move.step, move.attempt))
         else:
             certifications.append(Certification(move.attempt, step, move.certificate, move.signers))
             step = move.certificate.step
-        link = move.link
-    return Head(tuple(restarts), tuple(certifications), link)
+    return Head(tuple(restarts), tuple(certifications), moves[-1].link)
+
+
+_HEAD = Fold((Certified, Restarted), Head(), _advance)

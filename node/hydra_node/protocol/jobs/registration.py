@@ -1,8 +1,7 @@
 """How a trainer registers for a job on chain, and how its peers check that before they admit it."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import lru_cache
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job
@@ -10,7 +9,9 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import current_phase, job_state
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import Event, JobEvent
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.index import Fold
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
@@ -32,20 +33,28 @@ def sign_binding(identity: Identity, chain_id: int, registry: str, wallet: str) 
     return identity.sign(binding_message(chain_id, registry, wallet), domain=_DOMAIN)
 
 
-@lru_cache(maxsize=4096)  # agents read the same bindings at every poll
 def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: str, wallet: str) -> bool:
     """Return whether `peer_key` (raw Ed25519, 32 bytes) signed a binding to `wallet`."""
     message = binding_message(chain_id, registry, wallet)
     return len(peer_key) == 32 and verify(peer_id_of(peer_key), message, signature, domain=_DOMAIN)
 
 
-def bound_peers(bindings: Iterable[events.PeerBound], chain_id: int, registry: str) -> dict[str, PeerId]:
-    """Return each wallet's latest validly bound peer, given the events in chain order."""
-    return {
-        event.wallet: peer_id_of(event.peer_key)
-        for event in bindings
-        if verify_binding(event.peer_key, event.signature, chain_id, registry, event.wallet)
-    }
+def bound_peers(client: ChainClient, wallets: Iterable[str]) -> dict[str, PeerId]:
+    """Return the peer of each of the wallets whose latest binding is valid."""
+    scope = (client.deployment.chain_id, client.training.address)
+    peers = {wallet: client.history.fold(_BOUND_PEER, *scope, wallet=wallet) for wallet in wallets}
+    return {wallet: peer for wallet, peer in peers.items() if peer}
+
+
+def _rebind(_: PeerId | None, bindings: Sequence[events.PeerBound], chain_id: int, registry: str) -> PeerId | None:
+    # A binding replaces the earlier ones even if it is invalid, as it does in the contract. A search for a valid one
+    # would let a wallet make every node verify any number of signatures.
+    last = bindings[-1]
+    is_valid = verify_binding(last.peer_key, last.signature, chain_id, registry, last.wallet)
+    return peer_id_of(last.peer_key) if is_valid else None
+
+
+_BOUND_PEER = Fold((events.PeerBound,), None, _rebind)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +63,7 @@ class Enrollment:
 
     Attributes:
         wallets: The wallet of each trainer's peer, in the order in which they joined.
-        joined_in: The attempt during which each wallet joined; 0 before the first.
+        joined_in: The attempt during which each wallet joined, with or without a valid binding; 0 before the first.
         left: The wallets that have left since the work began. Their stake stays allocated.
         expelled: The wallets that the committee has convicted.
         slashed: The wallets whose stake a final round has taken.
@@ -85,57 +94,83 @@ class Enrollment:
         return frozenset(peer for peer, wallet in self.wallets.items() if wallet in wallets)
 
 
-def enrollment(history: Iterable[Event], job_id: int, chain_id: int, registry: str) -> Enrollment:
-    """Build a job's enrollment from events in chain order.
+@dataclass(frozen=True, slots=True)
+class _Enrolling:
+    """An enrollment, with what it takes to continue it: the current attempt, and each wallet's validly bound peer."""
 
-    The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
-    wallet has a valid binding to the key it joined with.
-    """
-    bindings: dict[tuple[str, bytes], list[bytes]] = {}
-    wallets: dict[str, str] = {}
-    joined_in: dict[str, int] = {}
-    left: set[str] = set()
-    expelled: set[str] = set()
-    slashed: set[str] = set()
-    attempt = 0
-    for event in history:
-        if isinstance(event, JobEvent) and event.job_id != job_id:
-            continue
+    enrollment: Enrollment
+    attempt: int
+    peers: Mapping[str, PeerId]
+
+
+def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_id: int, registry: str) -> _Enrolling:
+    attempt = state.attempt
+    peers = dict(state.peers)
+    joined_in = dict(state.enrollment.joined_in)
+    left = set(state.enrollment.left)
+    expelled = set(state.enrollment.expelled)
+    slashed = set(state.enrollment.slashed)
+    joins: dict[str, events.TrainerJoined] = {}
+    for event in new:
         match event:
-            case events.PeerBound():
-                bindings.setdefault((event.wallet, event.peer_key), []).append(event.signature)
             case events.TrainerJoined():
-                signatures = bindings.get((event.trainer, event.peer_key), ())
-                if any(verify_binding(event.peer_key, each, chain_id, registry, event.trainer) for each in signatures):
-                    wallets.setdefault(peer_id_of(event.peer_key), event.trainer)
-                    joined_in[event.trainer] = attempt
+                joins[event.trainer] = event
+                joined_in[event.trainer] = attempt
             case events.Restarted():
                 attempt = event.number
                 expelled.update(event.attempt.expelled)
             case events.TrainerLeft() if attempt:
                 left.add(event.trainer)
             case events.TrainerLeft():  # before the work begins, the wallet may join again, with any key
-                wallets = {peer: wallet for peer, wallet in wallets.items() if wallet != event.trainer}
+                joins.pop(event.trainer, None)
+                joined_in.pop(event.trainer, None)
+                peers.pop(event.trainer, None)
             case events.TrainerBanned():
                 slashed.add(event.trainer)
-    return Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed))
+
+    # Signatures come last, so that only a join that still locks stake costs a verification.
+    for wallet, joined in joins.items():
+        peer = history.fold(_BOUND_PEER, chain_id, registry, before=joined, wallet=wallet)
+        if peer:
+            peers[wallet] = peer
+
+    wallets: dict[str, str] = {}
+    for wallet, peer in peers.items():
+        wallets.setdefault(peer, wallet)  # a key that has signed for several wallets works for the first
+    return _Enrolling(
+        Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed)), attempt, peers
+    )
+
+
+_ENROLLMENT = Fold(
+    (events.TrainerJoined, events.TrainerLeft, events.TrainerBanned, events.Restarted),
+    _Enrolling(Enrollment(), 0, {}),
+    _enroll,
+)
+
+
+def enrollment(
+    history: EventStore, job_id: int, chain_id: int, registry: str, before: Event | None = None
+) -> Enrollment:
+    """Return a job's enrollment as of the last refresh of `history`, or just `before` one of its events.
+
+    The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
+    wallet's last binding before it joined is valid. No later binding changes that.
+    """
+    return history.fold(_ENROLLMENT, history, chain_id, registry, before=before, job_id=job_id).enrollment
 
 
 def enrollment_of(client: ChainClient, job_id: int, before: Event | None = None) -> Enrollment:
-    """Return a job's enrollment as of the last refresh of the client's history, or just `before` one of its events."""
-    history = client.history.all()
-    if before is not None:
-        history = [event for event in history if event.position() < before.position()]
-    return enrollment(history, job_id, client.deployment.chain_id, client.training.address)
+    """Return the `enrollment` of a job in the client's deployment."""
+    return enrollment(client.history, job_id, client.deployment.chain_id, client.training.address, before)
 
 
 def committee_peers(client: ChainClient, job_id: int) -> dict[str, PeerId]:
     """Return the peer of each member of a job's committee that has bound one, by wallet."""
     history = client.history
     draw = len(history.find(events.DrawRequested, job_id=job_id))
-    members = {event.validator for event in history.find(events.Accepted, job_id=job_id, draw=draw)}
-    bindings = [event for event in history.find(events.PeerBound) if event.wallet in members]
-    return bound_peers(bindings, client.deployment.chain_id, client.training.address)
+    members = [event.validator for event in history.find(events.Accepted, job_id=job_id, draw=draw)]
+    return bound_peers(client, members)
 
 
 # On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block.

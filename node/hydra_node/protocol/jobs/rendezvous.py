@@ -8,11 +8,12 @@ import contextlib
 import logging
 import math
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from ipaddress import IPv6Address, ip_address
 
-from hydra_node.chain.bindings.events import JobEnded, JobOpened, PeerAnnounced, PeerBound, WeightChanged
+from hydra_node.chain.bindings.events import PeerAnnounced
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import last_weight_changes, running_jobs, staked_wallets
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress, is_unicast_ip
@@ -34,39 +35,37 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
     bind_peer(client, identity)
     host = _pack_ip(address.host)
     client.history.refresh()
-    previous = client.history.find(PeerAnnounced, wallet=client.address)
-    if previous and (previous[-1].host, previous[-1].port) == (host, address.port):
+    previous = client.history.latest(PeerAnnounced, wallet=client.address)
+    if previous and (previous.host, previous.port) == (host, address.port):
         return False
     client.training.announce_peer(host, address.port)
     return True
 
 
 def announced_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the self-reported addresses of the peers of staked wallets. Blocking."""
+    """Return the self-reported addresses of the wallets that have staked a role's minimum. Blocking."""
     client.history.refresh()
-    wallets = {event.wallet for event in client.history.find(PeerAnnounced)}
-    return _addresses(client, {each for each in wallets if any(client.stakes.stake_of(role, each) for role in Role)})
+    # If any stake counted, gas alone would buy any number of entries.
+    trainers = staked_wallets(client.history, Role.TRAINER, client.training.min_trainer_stake())
+    validators = staked_wallets(client.history, Role.VALIDATOR, client.stakes.min_validator_stake())
+    return _addresses(client, trainers | validators)
 
 
 def validator_peers(client: ChainClient) -> list[PeerAddress]:
     """Return the addresses of all possible voters: those that had weight since the oldest running job opened."""
     history = client.history
     history.refresh()
-    ended = {event.job_id for event in history.find(JobEnded)}
-    since = min((each.block for each in history.find(JobOpened) if each.job_id not in ended), default=math.inf)
-    changes = {event.operator: event for event in history.find(WeightChanged)}
+    since = min((opened.block for opened in running_jobs(history).values()), default=math.inf)
+    changes = last_weight_changes(history)
     return _addresses(client, {wallet for wallet, last in changes.items() if last.weight or last.block >= since})
 
 
-def _addresses(client: ChainClient, wallets: set[str]) -> list[PeerAddress]:
-    newest = {event.wallet: event for event in client.history.find(PeerAnnounced)}
-    announced = wallets & newest.keys()
-    bindings = [event for event in client.history.find(PeerBound) if event.wallet in announced]
-    bound = bound_peers(bindings, client.deployment.chain_id, client.deployment.address("TrainingRegistry"))
+def _addresses(client: ChainClient, wallets: Iterable[str]) -> list[PeerAddress]:
+    latest = (client.history.latest(PeerAnnounced, wallet=wallet) for wallet in sorted(wallets))
+    announced = {event.wallet: event for event in latest if event and event.port}
     return [
-        PeerAddress(_unpack_ip(newest[wallet].host), newest[wallet].port, peer)
-        for wallet, peer in bound.items()
-        if newest[wallet].port
+        PeerAddress(_unpack_ip(announced[wallet].host), announced[wallet].port, peer)
+        for wallet, peer in bound_peers(client, announced).items()
     ]
 
 

@@ -60,7 +60,9 @@ def find_admission(history: EventStore, campaign: int, contributor: str, link_ke
     room = terms.max_total_items - committed_items(history, campaign)
     if room < MIN_ITEMS or len(history.find(Committed, job_id=campaign)) >= terms.max_submissions:
         raise HydraError(f"campaign {campaign} is full")
-    invitation = _choose_invitation(invitations(history, campaign), contributor, link_key)
+    used_keys = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
+    known = invitations(history, campaign, [contributor, link_key, *used_keys])
+    invitation = _choose_invitation(known, contributor, link_key)
     if invitation:
         room = min(room, invitation.room)
     elif terms.invited_only:

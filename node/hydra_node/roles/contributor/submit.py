@@ -505,8 +505,8 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
     """Reveal the stored commitments that this account paid for, `after` this fraction of the window. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
-    closed = {each.submission_id for each in history.find(events.Revealed)}
-    closed |= {each.submission_id for each in history.find(events.Revoked)}
+    closed = {each.submission_id for each in history.find(events.Revealed, job_id=campaign)}
+    closed |= {each.submission_id for each in history.find(events.Revoked, job_id=campaign)}
     commits = history.find(events.Committed, job_id=campaign, payer=client.address)
     waiting = {each.commitment: each.submission_id for each in commits if each.submission_id not in closed}
     if not waiting:

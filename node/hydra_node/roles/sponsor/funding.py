@@ -263,10 +263,10 @@ class Sponsor:
         shown = ""
 
         def news(state: Job) -> bool:
-            return bool(state.ended_at) or len(self._history.all()) != seen
+            return bool(state.ended_at) or self._history.count != seen
 
         while not lifecycle.job_state(self._history, job).ended_at:
-            seen = len(self._history.all())
+            seen = self._history.count
             phase = await asyncio.to_thread(current_phase, self.client, job)
             steps = 0
             for certified in self._history.find(Certified, job_id=job):

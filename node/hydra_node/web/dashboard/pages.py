@@ -2,6 +2,7 @@
 
 from typing import Any
 
+from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.submissions import submission_status
 from hydra_node.client.volunteer.activity import Activity
@@ -118,7 +119,8 @@ def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
 
 
 def _submission_ids(view: ChainView, number: int) -> list[int]:
-    return [key for key, each in view.projection.submissions.items() if each.job_id == number]
+    keys = (event.submission_id for event in view.history.find(Committed, job_id=number))
+    return [key for key in keys if key in view.projection.submissions]  # the history may be ahead of the view
 
 
 def _submission(view: ChainView, key: int) -> dict[str, Any]:

@@ -9,7 +9,7 @@ from typing import Any
 
 from hydra_node import events
 from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.chain.bindings.events import Accused
+from hydra_node.chain.bindings.events import Accused, Certified
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.curves import StepMetrics
@@ -96,7 +96,7 @@ def timeline(view: ChainView, number: int, segments: Sequence[SegmentSummary], i
     Returns:
         The `edges` of the columns in users' steps, `bands` with a share from 0 to 1 for each column, and `marks`.
     """
-    wallets = enrollment(view.history.all(), number, view.chain_id, view.training_registry).wallets
+    wallets = enrollment(view.history, number, view.chain_id, view.training_registry).wallets
     names = {peer: view.name(wallet) for peer, wallet in wallets.items()}
     spans = [span for segment in segments for span in segment.spans]
     edges = [span.first_step for span in spans]
@@ -147,7 +147,8 @@ def _departures(spans: Sequence[Span], names: Mapping[str, str]) -> Iterator[Mar
 def _accusations(view: ChainView, number: int) -> Iterator[Mark]:
     history = view.history
     for accused in history.find(Accused, job_id=number)[-MAX_MARKS:]:
-        step = head_of(history, number, before=accused).step
+        certified = history.latest(Certified, before=accused, job_id=number)
+        step = certified.certificate.step if certified else 0
         outcome = outcome_of(history, accused)
         text = f"An accusation by {view.name(accused.accuser)} {outcome}"
         if outcome is AccusationOutcome.OPEN:

@@ -18,6 +18,7 @@ from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.curves import SCALE, extend
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.web.cache import Loaded
 from hydra_node.web.dashboard import outcome
@@ -184,7 +185,8 @@ def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocu
     history = view.history
     rewards = document.rewards()
     banned = {event.trainer: event.slashed for event in history.find(events.TrainerBanned, job_id=number)}
-    joined = dict.fromkeys(each.trainer for each in history.find(events.TrainerJoined, job_id=number))
+    joined = enrollment(history, number, view.chain_id, view.training_registry).joined_in
+    expelled = head.expelled
     statements = {each.account: each for each in document.trainers}
     trainers = []
     for account in sorted(joined, key=lambda each: each.lower() not in statements)[:MAX_TRAINERS]:
@@ -194,7 +196,7 @@ def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocu
                 "name": view.name(account),
                 "account": account,
                 "samples": statement.samples,
-                "expelled": account in head.expelled,
+                "expelled": account in expelled,
                 "offence": statement.offence[:300],
                 "earned_wei": str(rewards.get(account.lower(), 0)),
                 "slashed_wei": str(banned[account]) if account in banned else None,

@@ -8,7 +8,7 @@ from typing import Any
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, project_events
+from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.keystore import WalletStore
@@ -55,8 +55,6 @@ class Watcher:
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
         self._viewed = DocumentCache(ipfs)
-        self._newest: tuple[int, bytes] | None = None
-        self._projection = Projection()
 
     def close(self) -> None:
         """Stop fetching documents."""
@@ -67,18 +65,13 @@ class Watcher:
         """Read the chain for the overview or for one job's page. Blocking, and not thread-safe."""
         client = self._client
         client.history.refresh()
-        events = client.history.all()
-        newest = (len(events), events[-1].block_hash) if events else None
-        if newest != self._newest:
-            self._projection = project_events(events)
-            self._newest = newest
         return ChainView(
             chain_id=client.rpc.chain_id,
             training_registry=client.training.address,
             currency=client.currency,
             now=chain_time(client.rpc),
             history=client.history,
-            projection=self._projection,
+            projection=projection_of(client.history),
             load=self._listed.load if overview else self._viewed.load,
             evaluation_of=partial(evaluations.load, self._home),
             outcome_of=partial(records.load_outcome, self._home),

@@ -19,12 +19,13 @@ from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
-from hydra_node.chain.bindings.events import BondSettled, CampaignOpened, Committed, Revealed, Revoked
+from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.deployment import chain_name
-from hydra_node.chain.enums import State
+from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.events.base import E
 from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time
@@ -179,7 +180,7 @@ class Relayer:
 
     def open_campaigns(self) -> dict[int, CampaignPolicy]:
         """Return the best-funded campaigns that accept data and whose policies have been fetched."""
-        numbers = [event.job_id for event in self._history.find(CampaignOpened)]
+        numbers = [number for number, opened in running_jobs(self._history).items() if opened.kind == Kind.CAMPAIGN]
         found = {}
         # Opening burns a share of the reward, so hiding another campaign is not cheap.
         rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}

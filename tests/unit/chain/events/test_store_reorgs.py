@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -179,6 +180,20 @@ def test_a_longer_chain_replaces_the_events_of_the_shorter(depth: int, longer: i
     chain.replace(depth, longer, logs=2)
     store.refresh()
     assert held(store) == chain.events()
+
+
+@pytest.mark.parametrize("finality", [0, 3])
+def test_a_full_block_is_not_loaded_again_with_each_new_one(finality: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    chain = Chain(chunk=1000)
+    store = EventStore(cast(EventLog, chain), finality=finality)
+    store.refresh()
+    load = Mock(wraps=store._event)
+    monkeypatch.setattr(store, "_event", load)
+    for logs in [10] + [0] * 300:
+        chain.grow(1, logs)
+        store.refresh()
+    assert held(store) == chain.events()
+    assert load.call_count <= 5 * 10  # when it is new, and before and after the two moves that take the anchor past it
 
 
 def test_final_events_require_confirmations() -> None:

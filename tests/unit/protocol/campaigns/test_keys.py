@@ -135,10 +135,8 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
         ipfs=SimpleNamespace(unpin=lambda _cid: loop.call_soon_threadsafe(unpinned.set)),
     )
     refreshed = asyncio.Semaphore(0)
-    history = SimpleNamespace(
-        refresh=lambda: loop.call_soon_threadsafe(refreshed.release),
-        find=FakeHistory(ACTIVE, REVEALED, revoked(7, deferred=False)).find,
-    )
+    history: Any = FakeHistory(ACTIVE, REVEALED, revoked(7, deferred=False))
+    history.refresh = lambda: loop.call_soon_threadsafe(refreshed.release)
     exchange = keys.KeyExchange(host, SimpleNamespace(history=history, rpc=None))  # type: ignore[arg-type]
     exchange.ring.add(KeyRecord(PAYLOAD, 1, Keys.new()))
     (file,) = (tmp_path / KEYS_FOLDER).iterdir()

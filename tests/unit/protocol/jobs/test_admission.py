@@ -1,5 +1,8 @@
 """Only peers with a valid binding of key and wallet are admitted."""
 
+from dataclasses import replace
+from typing import Any
+
 import pytest
 
 from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned, TrainerJoined, TrainerLeft
@@ -7,7 +10,7 @@ from hydra_node.chain.bindings.structs import Attempt
 from hydra_node.chain.events.base import Event
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import Enrollment, enrollment, sign_binding, verify_binding
-from tests.support.events import make_event
+from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
 ALICE, MALLORY = "0x" + "A1" * 20, "0x" + "E7" * 20
@@ -32,7 +35,15 @@ def restarted(number: int, *expelled: str) -> Event:
 
 
 def read(*events: Event) -> Enrollment:
-    return enrollment(events, 7, CHAIN, REGISTRY)
+    """Return the enrollment, on which a node that polled after every event agrees with one that has just started."""
+    polled: Any = FakeHistory()
+    for block, event in enumerate(events):
+        polled.replace_from(block, [replace(event, block=block)], block)
+        enrollment(polled, 7, CHAIN, REGISTRY)
+    started: Any = FakeHistory(*polled.all())
+    found = enrollment(started, 7, CHAIN, REGISTRY)
+    assert found == enrollment(polled, 7, CHAIN, REGISTRY)
+    return found
 
 
 def test_a_bound_peer_that_joined_is_a_trainer(peer: Identity) -> None:
@@ -85,6 +96,19 @@ def test_a_trainer_that_left_before_the_work_began_may_join_with_another_key(pee
     assert not read(*events).wallets
     other = Identity.generate()
     assert read(*events, bound(other, ALICE), joined(other, ALICE)).active() == {other.peer_id: ALICE}
+
+
+def test_only_the_last_binding_before_the_join_counts(peer: Identity) -> None:
+    right, wrong = bound(peer, ALICE), bound(peer, ALICE, bytes(64))
+    assert not read(right, wrong, joined(peer, ALICE), right).wallets
+    assert read(wrong, right, joined(peer, ALICE), wrong).liable() == {peer.peer_id}
+
+
+def test_a_key_works_for_the_first_of_its_wallets_that_is_liable(peer: Identity) -> None:
+    events = [bound(peer, ALICE), bound(peer, MALLORY), joined(peer, ALICE), joined(peer, MALLORY)]
+    left = make_event(TrainerLeft, job_id=7, trainer=ALICE)
+    assert read(*events, left).wallets == {peer.peer_id: MALLORY}
+    assert read(*events, restarted(1), left).wallets == {peer.peer_id: ALICE}
 
 
 def test_the_attempt_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:

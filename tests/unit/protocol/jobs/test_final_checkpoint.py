@@ -22,7 +22,7 @@ MODEL = cid_of(b"a model")
 def client(monkeypatch: pytest.MonkeyPatch) -> Any:
     """A chain whose final results are the documents in `settled`."""
     client = MagicMock(settled=[])
-    client.history.find()[-1].job.ended_at = 0
+    client.history.latest().job.ended_at = 0
     monkeypatch.setattr(settlements, "settled_rounds", lambda *_: client.settled)
     monkeypatch.setattr(settlements, "read", lambda _ipfs, document: document)
     return client

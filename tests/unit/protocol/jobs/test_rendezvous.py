@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from typing import cast
 
-from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound
+from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound, Slashed, Staked, WithdrawRequested
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.base import Event
@@ -13,6 +13,7 @@ from hydra_node.protocol.jobs.rendezvous import announced_peers
 from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 7, "0x" + "ab" * 20
+MINIMUM = 100
 HOST = bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 7])
 
 
@@ -27,10 +28,12 @@ def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> Event:
 
 def addresses(staked: list[str], *events: Event) -> list[str]:
     """Return the addresses discovered from these events, as HOST PORT."""
+    deposits = [make_event(Staked, role=Role.TRAINER, operator=wallet, amount=MINIMUM) for wallet in staked]
     client = SimpleNamespace(
-        history=FakeHistory(*events),
-        stakes=SimpleNamespace(stake_of=lambda role, wallet: role == Role.TRAINER and wallet in staked),
-        deployment=SimpleNamespace(chain_id=CHAIN, address=lambda name: REGISTRY),
+        history=FakeHistory(*deposits, *events),
+        stakes=SimpleNamespace(min_validator_stake=lambda: MINIMUM),
+        training=SimpleNamespace(min_trainer_stake=lambda: MINIMUM, address=REGISTRY),
+        deployment=SimpleNamespace(chain_id=CHAIN),
     )
     return [f"{address.host} {address.port}" for address in announced_peers(cast(ChainClient, client))]
 
@@ -46,6 +49,15 @@ def test_latest_announcement_wins() -> None:
     ]
     assert sorted(addresses(["ada", "bob"], *events)) == ["192.0.2.7 4001", "::1 4002"]
     assert addresses(["ada", "bob"], *events, announcement("ada", port=0)) == ["192.0.2.7 4001"]
+
+
+def test_less_than_the_minimum_stake_does_not_count() -> None:
+    events = [bound("ada", Identity.generate()), announcement("ada")]
+    one_wei = {"role": Role.TRAINER, "operator": "ada", "amount": 1}
+    assert addresses([], *events, make_event(Staked, **one_wei)) == []
+    for kind in (WithdrawRequested, Slashed):
+        assert addresses(["ada"], *events, make_event(kind, **one_wei)) == []
+        assert addresses(["ada"], *events, make_event(kind, **one_wei), make_event(Staked, **one_wei))
 
 
 def test_announcement_requires_stake_and_valid_binding() -> None:

@@ -8,12 +8,10 @@ from types import SimpleNamespace
 from typing import Any
 
 from hydra_node.chain.bindings.events import JobUpdated
-from hydra_node.chain.events.base import E
-from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.events import Listener
 from hydra_node.roles.trainer.monitor import JobMonitor
-from tests.support.events import make_event
+from tests.support.events import FakeHistory
 
 OUTAGE_SECONDS = 600.0
 SPEED = 500
@@ -48,21 +46,16 @@ class Chain:
             raise RpcUnavailableError("no endpoint answered")
 
 
-class History(EventStore):
-    """An event store in which every job is settled."""
+class History(FakeHistory):
+    """An event store in which job 7 is settled."""
 
     def __init__(self, chain: Chain) -> None:
+        super().__init__()
         self._chain = chain
-        self._read = False
 
     def refresh(self) -> None:
         self._chain.answer()
-        self._read = True
-
-    def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
-        if kind is JobUpdated:
-            values["job"] = SimpleNamespace(ended_at=1)
-        return [make_event(kind, **values)] if self._read else []
+        self.emit(JobUpdated, job_id=7, job=SimpleNamespace(ended_at=1))
 
 
 def report_to(reported: list[tuple[str, str]]) -> Listener:

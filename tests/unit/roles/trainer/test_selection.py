@@ -10,10 +10,9 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Certified, JobUpdated, TrainingOpened
+from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated
 from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.chain.enums import State
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.enums import Kind, State
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import RegistrationError, require_stake
@@ -27,7 +26,7 @@ from hydra_node.roles.trainer.selection import (
     require_feasible,
     require_worthwhile,
 )
-from tests.support.events import make_event
+from tests.support.events import FakeHistory
 
 ME = Identity.generate()
 STEPS = 100
@@ -35,20 +34,17 @@ STEPS = 100
 
 def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[int, int]) -> Any:
     """Fake a chain from each job's state, the peer key that `joined` it and its certified steps (`reached`)."""
-
-    def find(kind: type[Event], /, **args: Any) -> list[Any]:
-        if kind is TrainingOpened:
-            return [make_event(kind, block=job, job_id=job) for job in states]
-        if kind is JobUpdated:
-            return [make_event(kind, job=SimpleNamespace(state=states[args["job_id"]]))]
-        if kind is Certified and args["job_id"] in reached:
-            return [make_event(kind, certificate=Certificate(reached[args["job_id"]], b"", b"", ""))]
-        return []
+    history = FakeHistory()
+    for job, state in states.items():
+        history.emit(JobOpened, job_id=job, kind=Kind.TRAINING)
+        history.emit(JobUpdated, job_id=job, job=SimpleNamespace(state=state))
+    for job, step in reached.items():
+        history.emit(Certified, job_id=job, certificate=Certificate(step, b"", b"", ""))
 
     return SimpleNamespace(
         address="0xMe",
         currency=HYDRA_TOKEN,
-        history=SimpleNamespace(find=find),
+        history=history,
         escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
         training=SimpleNamespace(
             trainer=lambda job, _wallet: SimpleNamespace(banned=False, peer_key=joined.get(job, bytes(32))),

@@ -138,7 +138,6 @@ def test_somebody_elses_early_accusation_does_not_keep_a_finder_from_accusing(jo
     planned = job.swarm(2).step({EVE: negated})  # the next attempt's swarm ID is predictable
     early = job.accuse(planned.signed, planned.before)
     job.restart()
-    job.history.refresh = lambda: None  # type: ignore[attr-defined]
     assert accusations.accuse(job.client, JOB_ID, Role.VALIDATOR, early.cid) is not None
 
 

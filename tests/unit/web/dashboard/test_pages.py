@@ -11,6 +11,7 @@ import pytest
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import (
     CampaignOpened,
+    Committed,
     JobEnded,
     JobOpened,
     JobUpdated,
@@ -50,12 +51,13 @@ def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
     )
     terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
     opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
+    committed = make_event(Committed, job_id=1, submission_id=7)
     values: dict[str, Any] = {
         "chain_id": 1337,
         "training_registry": REGISTRY,
         "currency": HYDRA_TOKEN,
         "now": now,
-        "history": FakeHistory(opened, make_event(CampaignOpened, job_id=1, terms=TERMS), *events),
+        "history": FakeHistory(opened, make_event(CampaignOpened, job_id=1, terms=TERMS), committed, *events),
         "projection": held,
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},

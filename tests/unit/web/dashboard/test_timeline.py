@@ -1,5 +1,6 @@
 """The trainers' shares of a job over time."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -25,7 +26,8 @@ def plot(events: list[Event], steps: list[dict[str, int]], inner_steps: int = 1)
         SimpleNamespace(step=step, members=[*samples], contributors=[*samples], samples=[*samples.values()])
         for step, samples in enumerate(steps)
     ]
-    return timeline(snapshot(*events), 1, [SegmentSummary(len(steps), [], spans_of(records))], inner_steps)
+    in_order = [replace(event, block=block) for block, event in enumerate(events, start=2)]
+    return timeline(snapshot(*in_order), 1, [SegmentSummary(len(steps), [], spans_of(records))], inner_steps)
 
 
 def test_a_crashed_trainer_leaves_its_share_to_the_others() -> None:

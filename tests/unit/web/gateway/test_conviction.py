@@ -21,28 +21,22 @@ from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger, Work
 from hydra_validator.audit import judge
 from hydra_validator.audit.workbench import accusation_tag
+from tests.support.events import FakeHistory
 
 JOB, NEXT_JOB, TERMS = 1, 2, WageTerms(rate=10, liability=900, commission=1000)
 ANN, EVE = visitor(1), visitor(2)
 WALLET, PEER = "0xgateway", "peer"
 
 
-class History:
-    """The events of one job, each in a block of its own. The latest `unconfirmed` of them are not final."""
-
-    def __init__(self) -> None:
-        self.events: list[Event] = []
-        self.unconfirmed = 0
-        self.refresh = MagicMock()
+class History(FakeHistory):
+    """The events of one job, each in a block of its own."""
 
     def add(self, kind: type[Event], **values: Any) -> None:
         blank: dict[str, Any] = {field.name: 0 for field in dataclasses.fields(kind)}
-        self.events.append(kind(**blank | {"job_id": JOB, "block": len(self.events)} | values))
+        self.emit(kind, **blank | {"job_id": JOB, "block": self.count + 1} | values)
 
-    def find(self, kind: type[Event], *, final: bool = False, **values: Any) -> list[Any]:
-        visible = self.events[: len(self.events) - self.unconfirmed] if final else self.events
-        of_kind = [each for each in visible if isinstance(each, kind)]
-        return [each for each in of_kind if all(getattr(each, name) == value for name, value in values.items())]
+    def leave_unconfirmed(self, blocks: int) -> None:
+        self.replace_from(self.count + 1, [], final_block=self.count - blocks)
 
     def convict(self, number: int, cid: str, trainer: str) -> None:
         self.add(events.Accused, number=number, cid=cid)
@@ -98,10 +92,10 @@ def test_only_the_file_that_convicted_matters(history: History, ledger: Ledger, 
 
 def test_bonds_stay_locked_until_the_end_is_final(history: History, ledger: Ledger, gateway: payouts.Payouts) -> None:
     history.end()
-    history.unconfirmed = 2
+    history.leave_unconfirmed(2)
     gateway.follow_jobs()
     assert JOB in ledger.books()
-    history.unconfirmed = 0
+    history.leave_unconfirmed(0)
     gateway.follow_jobs()
     assert not ledger.books()
 
