@@ -6,6 +6,7 @@ from hydra_node.client.client import Client
 from hydra_node.client.node import Node
 from hydra_node.client.operation import Operation
 from hydra_node.events import Listener
+from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.system import extras
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach
@@ -64,7 +65,8 @@ def run(
     total = confirm_stake(session, chain, Role.VALIDATOR, stake)
 
     async def work(report: Listener) -> None:
-        async with node.exclusive(chain) as (host, _):
+        # Trainers do not relay, so those behind NAT depend on validators.
+        async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED)) as (host, _):
             text = f"validator {chain.address} at {host.address}"
             report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
             services = Services.create(host, chain, report, device, ray)

@@ -154,7 +154,7 @@ def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
 
 def ensure_running(node: Node) -> ProcessRecord:
     """Return the wallet's background node. If there is none, start one that exits when no duty is left."""
-    return running(node.folder) or start(node, ["--until-idle"])
+    return running(node.folder) or start(node, ["--until-idle", "--relay-limit=0"])
 
 
 def hand_over(node: Node, report: Listener, job: int, submission: int | None = None) -> None:

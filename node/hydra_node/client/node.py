@@ -78,7 +78,7 @@ class Node:
         listen = self.session.config.listen
         any_port = listen and f"{listen.rpartition(':')[0]}:0"
         temporary = self._with(data_dir=self.folder, listen=any_port, announce="")
-        async with temporary._peer(client, PeerOptions(client_mode=True), guest=True) as host:
+        async with temporary._peer(client, PeerOptions(relay_limit=0, client_mode=True), guest=True) as host:
             yield host
 
     @contextlib.asynccontextmanager
@@ -90,13 +90,15 @@ class Node:
                 yield host
 
     @contextlib.asynccontextmanager
-    async def exclusive(self, client: ChainClient, *, keys: bool = False) -> AsyncIterator[tuple[Host, Registration]]:
+    async def exclusive(
+        self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False
+    ) -> AsyncIterator[tuple[Host, Registration]]:
         """Take the node over for a role that needs its peer key. Raises DirectoryBusyError if another one has it.
 
-        Yields the node, and the registration in which a trainer publishes its jobs. `keys` is as for `running`.
+        Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`.
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
-            candidate = Candidate(self.folder, me, partial(self.running, client, keys=keys))
+            candidate = Candidate(self.folder, me, partial(self.running, client, options, keys=keys))
             async with candidate.standing():
                 assert candidate.host is not None
                 yield candidate.host, me
@@ -110,13 +112,16 @@ class Node:
         keys: bool = True,
         on_poll: Callable[[Duties], None] = lambda _: None,
     ) -> AsyncIterator[Host]:
-        """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data."""
+        """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data.
+
+        Without `options`, it relays for nobody, since it probably runs in a home.
+        """
         from hydra_node.client.duties import Duties
         from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
 
         tasks = TaskOwner()
-        async with self._peer(client, options or PeerOptions()) as host:
+        async with self._peer(client, options or PeerOptions(relay_limit=0)) as host:
             try:
                 if client is not None:
                     if keys:

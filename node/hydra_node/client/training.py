@@ -19,10 +19,11 @@ from hydra_node.client.registry import Registration
 from hydra_node.client.session import Session
 from hydra_node.client.volunteer.activity import Activity
 from hydra_node.client.volunteer.governor import Governor
-from hydra_node.client.volunteer.limits import Limits, LimitSource
+from hydra_node.client.volunteer.limits import STRANGER_UPLOAD_LIMIT, Limits, LimitSource
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.node.peer import PeerOptions
 from hydra_node.protocol.campaigns.terms import usual_stake
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.roles.trainer.agent import train
@@ -30,6 +31,8 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.system import terminal
 
 PROGRESS_SECONDS = 5.0
+TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
+"""A trainer lends its uplink to its jobs, and not to whoever asks."""
 
 
 def limit_source(config: Config, **arguments: object) -> LimitSource:
@@ -63,7 +66,7 @@ def launch(session: Session, client: ChainClient, options: TrainerOptions, limit
     """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
 
     async def work(report: Listener) -> None:
-        async with Node(session).exclusive(client, keys=True) as (host, me):
+        async with Node(session).exclusive(client, TRAINER_PEER, keys=True) as (host, me):
             report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
             await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
 

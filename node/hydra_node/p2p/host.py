@@ -116,7 +116,7 @@ class Host:
 
             # Serve the store to peers, and fetch what it lacks from them and from Kubo.
             exchange = BlockExchange(node, store, upload_limit)
-            node.relay.uploads = exchange.uploads  # a volunteer whose router opens a port may become a relay
+            node.relay.uploads = exchange.uploads  # relaying counts toward the upload limit
             fetch: TimedFetch = exchange.fetch
             fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
             if ipfs_api:

@@ -16,12 +16,18 @@ from sklearn.datasets import load_digits
 
 import hydra_validator
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client import background
 from hydra_node.client.inputs import names
 from hydra_node.client.node import Node
+from hydra_node.client.operation import Operation
+from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.protocol.jobs import rendezvous
+from hydra_validator.events import ValidatorStarted
 from tests.support.chain.committee import skip_time
 from tests.support.commands import PASSWORD, save
+from tests.support.p2p.peers import until
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -159,6 +165,31 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
     with pytest.raises(HydraError, match="not found"):
         ada.job(campaign.number)
+
+
+def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
+    homes: list[Path], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    nodes: dict[str, PeerNode] = {}
+    discover_peers = rendezvous.discover_peers
+
+    def observe(node: PeerNode, client: ChainClient) -> object:
+        nodes[node.peer_id] = node
+        return discover_peers(node, client)
+
+    def node_of(operation: Operation[None], started: type[events.TrainerStarted | ValidatorStarted]) -> PeerNode:
+        return next(nodes[event.peer] for event in operation.watch() if isinstance(event, started))
+
+    monkeypatch.setattr(rendezvous, "discover_peers", observe)
+    Client(Config(home=homes[0])).devnet.up(port=0)
+    tom, vera = (funded(homes[0], name) for name in ("tom", "vera"))
+    with hydra_validator.run(vera, stake=900, announce=False) as validating, tom.train(stake=100) as training:
+        validator = node_of(validating, ValidatorStarted)
+        trainer = node_of(training, events.TrainerStarted)
+        assert validator.relay.enabled and not validator.stranger_uploads.limited
+        assert trainer.stranger_uploads.limited and not trainer.relay.enabled
+        next(event for event in validating.watch() if event.kind == "staked")
+        asyncio.run(until(lambda: trainer.partners == {validator.peer_id}))
 
 
 def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -> None:

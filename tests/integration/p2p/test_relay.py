@@ -248,6 +248,7 @@ async def test_a_flood_of_circuits_does_not_cut_a_contributor_off(
         validator.on_disconnect(lost.append)
         monkeypatch.setattr(rendezvous, "announced_peers", lambda _: [])
         monkeypatch.setattr(rendezvous, "validator_peers", lambda _: [address_of(validator)])
+        monkeypatch.setattr(rendezvous, "validator_ids", lambda _: frozenset())
         async with rendezvous.discover_peers(contributor, MagicMock()):
             await until(lambda: contributor.peer_id in validator.peers)
             for _ in range(4 * relay.MAX_TUNNELS):

@@ -15,6 +15,7 @@ from hydra_node.system import priority
 
 MEMORY_SHARE = 0.75
 """Of the computer's memory. A job is planned to take at most two thirds of the smallest machine that it names."""
+STRANGER_UPLOAD_LIMIT = 0.1  # MB/s for all strangers together, which is a sixth of a slow home uplink
 VOLUNTEER_BUSY_LIMIT = 0.25  # as in BOINC
 MAX_THREADS = 1024
 
@@ -58,7 +59,7 @@ class Limits:
         threads: CPU threads that compute. Default: 1, and for a volunteer half of the cores.
         cpu_limit: The highest fraction of the time to compute.
         memory_limit: In MB. Default: three quarters of the computer's memory.
-        upload_limit: In MB/s.
+        upload_limit: The total in MB/s. With or without it, strangers get at most 0.1 MB/s, and nothing is relayed.
         hours: When to train.
         on_battery: Whether to train on battery power.
         busy_limit: Pause while other programs use more than this fraction of the processor, or memory runs short.
@@ -92,13 +93,14 @@ class Limits:
         if self.cpu_limit < 1:
             processor += f", {self.cpu_limit:.0%} of the time"
         when_busy = f"pause if they use over {self.busy_limit:.0%} of the processor"
+        upload = f"{self.upload_limit:g} MB/s" if self.upload_limit else "what jobs need"
         return {
             "hours": str(self.hours or "all day"),
             "on battery": "keep training" if self.on_battery else "pause",
             "other programs": when_busy if self.busy_limit < 1 else "keep training",
             "processor": processor,
             "memory": f"{self.memory_limit:,.0f} MB",
-            "upload": f"{self.upload_limit:g} MB/s" if self.upload_limit else "no limit",
+            "upload": f"{upload}; at most {STRANGER_UPLOAD_LIMIT:g} MB/s to strangers",
         }
 
 

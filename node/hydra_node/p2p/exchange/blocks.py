@@ -274,6 +274,9 @@ class BlockExchange:
         cid = Cid.from_bytes(message.body)
         try:
             size = await self._serving.run(peer, self._store.size, cid)
+            if self._node.is_stranger(peer):
+                # Strangers first wait in a queue of their own, so that no number of them can crowd out the others.
+                await self._node.stranger_uploads.acquire(peer, size)
             await self.uploads.acquire(peer, size)
             return Message(payload=await self._serving.run(peer, self._store.get, cid))
         except StorageError as error:  # its text would reveal the store's path

@@ -207,7 +207,7 @@ class Reachability:
         return self.mapping.external_port != before
 
     async def observe(self, candidates: Sequence[PeerAddress]) -> None:
-        """Replace `reports` with those of the first candidates that can be dialed, and can thus serve as relays."""
+        """Replace `reports` with those of the first candidates that can be dialed, preferring those that relay."""
         public = [address for address in candidates if is_public(address.host)]
         private = [address for address in candidates if not is_public(address.host)]
         # That a machine in the same home gets through says nothing about the router.
@@ -221,18 +221,27 @@ class Reachability:
         return decode_body(DialBackResult, response.body)
 
     async def _collect(self, candidates: Sequence[PeerAddress]) -> list[DialBackReport]:
-        """Try the candidates in batches, since those that have left take seconds to time out."""
+        """Try the candidates in batches, since those that have left take seconds to time out.
+
+        Most peers do not relay, so the search goes on until it has found one that does.
+        """
+        reports: dict[PeerId, DialBackReport] = {}
         for start in range(0, len(candidates), CONCURRENT_PROBES):
             batch = candidates[start : start + CONCURRENT_PROBES]
             errors = await asyncio.gather(*map(_dial_error, batch))
             observers: dict[PeerId, PeerAddress] = {}
             for address, error in zip(batch, errors, strict=True):
-                if not error and len(observers) < MAX_OBSERVERS:
+                if not error and address.peer_id not in reports:
                     observers.setdefault(address.peer_id, address)
-            reports = [report for report in await asyncio.gather(*map(self._ask, observers.values())) if report]
-            if reports:
-                return reports
-        return []
+            unasked = list(observers.values())
+            while unasked and sum(report.result.relays for report in reports.values()) < RELAYS:
+                answers = await asyncio.gather(*map(self._ask, unasked[:MAX_OBSERVERS]))
+                reports |= {report.at.peer_id: report for report in answers if report}
+                del unasked[:MAX_OBSERVERS]
+            if any(report.result.relays for report in reports.values()):
+                break
+        relays_first = sorted(reports.values(), key=lambda report: not report.result.relays)
+        return relays_first[:MAX_OBSERVERS]
 
     async def _ask(self, observer: PeerAddress) -> DialBackReport | None:
         port = self.mapping.external_port or self._bound.port

@@ -35,6 +35,7 @@ from hydra_node.p2p.transport.peerstore import (
 )
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.p2p.transport.relay import Relay
+from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
 
@@ -56,11 +57,13 @@ class PeerOptions:
     Attributes:
         advertise: IP address for peers to dial. Defaults to the bound addresses.
         relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
+        stranger_limit: Bandwidth for serving blocks to all strangers together, in bytes per second; None for no limit.
         client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
     """
 
     advertise: str | None = None
     relay_limit: float = RELAY_SPEED
+    stranger_limit: float | None = None
     client_mode: bool = False
 
 
@@ -76,6 +79,9 @@ class PeerNode:
         self.host = "127.0.0.1"
         """The bound IP address; 0.0.0.0 or :: for all interfaces."""
         self.address: PeerAddress | None = None
+        self.partners: frozenset[PeerId] = frozenset()
+        """The peers that are no strangers, wherever they connect from."""
+        self.stranger_uploads = UploadScheduler(options.stranger_limit, self.origin)
         self._options = options
         self._bootstrap = list(bootstrap)
         self._extra_bootstrap: Sequence[PeerAddress] = ()
@@ -169,6 +175,11 @@ class PeerNode:
         if not self.remote_host(peer_id):
             return ""
         return self.subnet(peer_id) or peer_id
+
+    def is_stranger(self, peer_id: PeerId) -> bool:
+        """Return whether a peer is neither one of the `partners` nor connected directly from a private network."""
+        is_nearby = bool(self.remote_host(peer_id)) and not self.subnet(peer_id)
+        return not is_nearby and peer_id not in self.partners
 
     def bytes_received(self, peer_id: PeerId) -> int:
         """Return the bytes received on the current connection to a peer, including incomplete messages."""

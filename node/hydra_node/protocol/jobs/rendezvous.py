@@ -17,7 +17,7 @@ from hydra_node.chain.contracts.projection import last_weight_changes, running_j
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress, is_unicast_ip
-from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.jobs.registration import bind_peer, bound_peers
@@ -52,12 +52,22 @@ def announced_peers(client: ChainClient) -> list[PeerAddress]:
 
 
 def validator_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the addresses of all possible voters: those that had weight since the oldest running job opened."""
+    """Return the addresses that possible voters have announced. Blocking."""
+    client.history.refresh()
+    return _addresses(client, _possible_voters(client))
+
+
+def validator_ids(client: ChainClient) -> frozenset[PeerId]:
+    """Return the peers of all possible voters, with or without an address, as of the history's last refresh."""
+    return frozenset(bound_peers(client, _possible_voters(client)).values())
+
+
+def _possible_voters(client: ChainClient) -> set[str]:
+    """Return the wallets that had weight since the oldest running job opened."""
     history = client.history
-    history.refresh()
     since = min((opened.block for opened in running_jobs(history).values()), default=math.inf)
     changes = last_weight_changes(history)
-    return _addresses(client, {wallet for wallet, last in changes.items() if last.weight or last.block >= since})
+    return {wallet for wallet, last in changes.items() if last.weight or last.block >= since}
 
 
 def _addresses(client: ChainClient, wallets: Iterable[str]) -> list[PeerAddress]:
@@ -124,6 +134,8 @@ async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
                     if address not in dialing and _is_dialable(node, address):
                         dialing.add(address)
                         group.create_task(dial(address))
+                # Data or evidence that a voter cannot fetch in time costs a bond, so no voter counts as a stranger.
+                node.partners = await asyncio.to_thread(validator_ids, client)
             except HydraError as error:
                 log.debug("failed to read the validators' addresses: %s", error)
             await asyncio.sleep(REDIAL_SECONDS)
