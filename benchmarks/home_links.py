@@ -243,7 +243,9 @@ async def run_job(
         rpc_port = urlsplit(cluster.env["HYDRA_RPC"]).port or 80
         await stack.enter_async_context(forward_port(network, range(server), rpc_port))
         opened = time.time()
-        await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"))
+        # The planner chooses local steps only for a closed job.
+        named = [f"--trainer={cluster.addresses[node.name]}" for node in trainers]
+        await cluster.open_job(*with_defaults(options, "--reward=100 HYDRA"), *named)
         await cluster.until(sample_traffic, "the first step")
         outcome = await cluster.finish()
         sent, ended = list(network.sent), time.time()

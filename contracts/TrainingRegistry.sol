@@ -93,6 +93,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     uint256 public constant MAX_TRAINERS = 4096;
     uint256 public constant MAX_ROSTER = 64;
     uint256 public constant MAX_EXPELLED = 256;
+    uint256 public constant MAX_NAMED_TRAINERS = 256;
     /// @notice Accusations between two final rounds: for the sponsor, for each member, and for all others together.
     uint256 public constant ACCUSATION_QUOTA = 16;
     /// @dev A bond, and an accuser's reward, is the trainer stake divided by this.
@@ -110,6 +111,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @notice The peer key that a wallet bound last.
     mapping(address wallet => bytes32) public peerOf;
     mapping(uint256 => TrainingTerms) private _terms;
+    mapping(uint256 jobId => bool) private _namesTrainers;
+    mapping(uint256 jobId => mapping(address wallet => bool)) private _isNamed;
     mapping(uint256 => mapping(address => Trainer)) private _trainers;
     mapping(uint256 => uint256) private _trainerCounts;
     mapping(uint256 => Head) private _heads;
@@ -123,7 +126,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @param host An IPv6 or IPv4-mapped address.
     /// @param port Zero withdraws the announcement.
     event PeerAnnounced(address indexed wallet, bytes16 host, uint16 port);
-    event TrainingOpened(uint256 indexed jobId, TrainingTerms terms);
+    /// @param trainers The only wallets that may join; empty if anyone may.
+    event TrainingOpened(uint256 indexed jobId, TrainingTerms terms, address[] trainers);
     event TrainerJoined(uint256 indexed jobId, address indexed trainer, bytes32 indexed peerKey);
     event TrainerLeft(uint256 indexed jobId, address indexed trainer);
     event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
@@ -139,6 +143,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     error InvalidPeerBinding(bytes32 peerKey, uint256 signatureLength);
     error NotRunning(uint256 jobId);
     error NoPeerBound(address wallet);
+    error NotNamed(uint256 jobId, address wallet);
     error AlreadyJoined(uint256 jobId, address trainer);
     /// @notice The account has not joined, has left or is banned.
     error NotTrainer(uint256 jobId, address account);
@@ -174,16 +179,28 @@ contract TrainingRegistry is IRegistry, Controlled {
     }
 
     /// @notice Open a training job. The escrow needs an allowance of the reward and the opening fee.
-    function openTraining(JobTerms calldata job, TrainingTerms calldata terms_) external returns (uint256 jobId) {
+    /// @param trainers The only wallets that may ever join; empty if anyone may.
+    function openTraining(JobTerms calldata job, TrainingTerms calldata terms_, address[] calldata trainers)
+        external
+        returns (uint256 jobId)
+    {
         checkTerms(job, terms_);
         jobId = escrow.open(msg.sender, Kind.Training, job);
         _terms[jobId] = terms_;
-        emit TrainingOpened(jobId, terms_);
+        if (trainers.length != 0) {
+            Bounds.check("named trainers", trainers.length, terms_.minTrainers, MAX_NAMED_TRAINERS);
+            _namesTrainers[jobId] = true;
+            for (uint256 i = 0; i < trainers.length; ++i) {
+                _isNamed[jobId][trainers[i]] = true;
+            }
+        }
+        emit TrainingOpened(jobId, terms_, trainers);
     }
 
     /// @notice Join a job whose committee has formed, allocating its stake.
     function join(uint256 jobId) external {
         if (_requireRunning(jobId).cancelledAt != 0) revert NotRunning(jobId);
+        if (!admits(jobId, msg.sender)) revert NotNamed(jobId, msg.sender);
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
         if (_trainers[jobId][msg.sender].peerKey != 0) revert AlreadyJoined(jobId, msg.sender);
@@ -305,6 +322,11 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
+    }
+
+    /// @notice Whether a job's sponsor has named this wallet as a trainer, or has named nobody.
+    function admits(uint256 jobId, address wallet) public view returns (bool) {
+        return !_namesTrainers[jobId] || _isNamed[jobId][wallet];
     }
 
     /// @notice Whether a trainer's stake is still allocated to a job that has ended. Until then, it can be accused.

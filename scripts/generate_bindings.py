@@ -41,8 +41,8 @@ FUNCTIONS = {
         "revoke_invitation settle_bond submission submission_fee terms"
     ),
     "TrainingRegistry": (
-        "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join leave "
-        "max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart terms trainer"
+        "accuse admits announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join "
+        "leave max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart terms trainer"
     ),
     "Voting": "vote weight_of",
 }

@@ -103,7 +103,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
 @pytest.fixture
 def job(world):
     """A training job in its first attempt, with all trainers."""
-    job = world.start("open a training job", world.training.openTraining, TRAINING)
+    job = world.start("open a training job", world.training.openTraining, TRAINING, [])
     for trainer in world.trainers:
         world.send("join a job", trainer, world.training.join, job)
     world.move("restart", "restart", job, ([each.address for each in world.trainers], [], 0))
@@ -161,7 +161,7 @@ def test_a_false_accusation_during_the_closing_round_costs_its_bond_and_delays_n
 def test_the_guardian_pauses_new_jobs_but_no_refund_or_withdrawal(world):
     trainer = world.trainers[0]
     before = world.balances(world.sponsor, trainer)
-    world.training.openTraining(JOB, TRAINING, {"from": world.sponsor})
+    world.training.openTraining(JOB, TRAINING, [], {"from": world.sponsor})
     with reverts(revert_pattern="Unauthorized: .*"):
         world.escrow.pause.call({"from": world.stranger})
     world.escrow.pause({"from": world.treasury})

@@ -89,9 +89,9 @@ class World:
     def advance(self, action, job):
         self.send(f"advance, {action}", self.stranger, self.settlements.advance, job)
 
-    def start(self, action, function, terms):
+    def start(self, action, function, *terms):
         """Open a job, form its committee and return its ID."""
-        self.send(action, self.sponsor, function, JOB, terms)
+        self.send(action, self.sponsor, function, JOB, *terms)
         job = self.escrow.jobCount()
         self.advance("request a draw", job)
         chain.mine(2)

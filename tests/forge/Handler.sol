@@ -220,7 +220,7 @@ contract Handler is Coalition {
     function _open(uint256 id, address who, uint256 plan) private metered(id) {
         bool opened = _pick(plan, "kind", 2) == 0
             ? attempt(who, address(submissions), abi.encodeCall(submissions.openCampaign, (offer, campaignTerms)))
-            : attempt(who, address(training), abi.encodeCall(training.openTraining, (offer, trainingTerms)));
+            : attempt(who, address(training), abi.encodeCall(training.openTraining, (offer, trainingTerms, namedTrainers)));
         if (!opened) return;
         _live.push(id);
         (_records[id].plan, _records[id].expiry) = (plan, jobOf(id).expiry);

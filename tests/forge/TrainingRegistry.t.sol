@@ -19,7 +19,7 @@ contract TrainingRegistryTest is World {
             else if (i < 4) terms.minTrainers = i == 2 ? 0 : 65;
             else terms.steps = 0;
             outOfRange();
-            training.openTraining(offer, terms);
+            training.openTraining(offer, terms, namedTrainers);
         }
     }
 
@@ -51,6 +51,28 @@ contract TrainingRegistryTest is World {
         _cannotJoin(openCampaign(), STRANGER, TrainingRegistry.NotRunning.selector);
         cancel(work(ID), SPONSOR);
         _cannotJoin(ID, SPONSOR, TrainingRegistry.NotRunning.selector);
+    }
+
+    function test_only_named_trainers_join_a_closed_job() public {
+        trainingTerms.minTrainers = 1;
+        namedTrainers.push(WORKER);
+        uint256 closed = openTraining();
+        _cannotJoin(closed, STRANGER, TrainingRegistry.NotNamed.selector);
+        _cannotJoin(closed, SPONSOR, TrainingRegistry.NotNamed.selector);
+        join(closed, WORKER);
+
+        namedTrainers[0] = STRANGER;
+        uint256 other = open(Kind.Training, SPONSOR);
+        require(!training.admits(other, WORKER) && !training.admits(closed, STRANGER) && training.admits(ID, SPONSOR));
+    }
+
+    function test_bounds_of_named_trainers() public {
+        trainingTerms.minTrainers = 2;
+        for (uint256 i = 0; i < 2; ++i) {
+            outOfRange();
+            by(SPONSOR);
+            training.openTraining(offer, trainingTerms, new address[](i == 0 ? 1 : 257));
+        }
     }
 
     function test_leaving_before_work_releases_the_stake_at_once() public {

@@ -65,6 +65,7 @@ abstract contract World {
 
     /// @dev The number of validators, and the terms of the next job.
     uint256 internal validators;
+    address[] internal namedTrainers;
     JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
     CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND, 64_000, 0.1 ether, false);
     TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1);
@@ -194,7 +195,7 @@ abstract contract World {
     function open(Kind kind, address sponsor) internal returns (uint256) {
         by(sponsor);
         if (kind == Kind.Campaign) return submissions.openCampaign(offer, campaignTerms);
-        return training.openTraining(offer, trainingTerms);
+        return training.openTraining(offer, trainingTerms, namedTrainers);
     }
 
     /// @notice Open a training job whose committee has formed.

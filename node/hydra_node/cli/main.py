@@ -159,7 +159,7 @@ app = entry.program(_LazyGroup)
 
 @app.callback()
 def root(*, version: entry.VersionOption = False) -> None:
-    """Train models with untrusted peers and earn rewards for verified data and compute."""
+    """Train models with untrusted peers and earn rewards for data and compute."""
 
 
 def main() -> None:

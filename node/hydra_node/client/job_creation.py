@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from functools import cached_property, partial
@@ -31,7 +31,7 @@ from hydra_node.client.session import Session
 from hydra_node.compute.spec import MAX_TITLE_LENGTH, TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Listener, Notice, Plan, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
@@ -48,6 +48,7 @@ from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor import phones
+from hydra_node.roles.sponsor.assurance import MIN_TRAINERS_TO_BOUND_A_LIE, PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
@@ -61,6 +62,8 @@ if TYPE_CHECKING:  # these import torch, which a repeated or mistaken request sh
     from hydra_node.roles.sponsor.draft import Draft
     from hydra_node.roles.sponsor.gradient_check import GradientCheck
     from hydra_node.roles.sponsor.planner import JobPlan
+
+MAX_NAMED_TRAINERS = 256  # as in TrainingRegistry
 
 
 @dataclass(frozen=True)
@@ -94,8 +97,10 @@ class JobCreation:
             self._check_destination(out)
         session = self.session
         currency = session.signer.currency
+        # Naming the same trainers in another order or spelling must not escrow a second reward.
+        request = replace(self.request, trainers=self._trainers)
         # Planning takes long, so what needs no plan is settled first. Only the plan tells one module from another.
-        key = "" if self._has_module else job_key(self.request, currency, list(self._sources.values()))
+        key = "" if self._has_module else job_key(request, currency, list(self._sources.values()))
         number = resume_opening(session, key) if key else None
         if number is None:
             if key:
@@ -103,9 +108,7 @@ class JobCreation:
             with self._discarding_unused():
                 _, price = self._make_plan()
                 if not key:
-                    key = request_key(
-                        self.request, currency, model=price.spec.program, data=price.spec.dataset, loss=None
-                    )
+                    key = request_key(request, currency, model=price.spec.program, data=price.spec.dataset, loss=None)
                     number = resume_opening(session, key)
                 if number is None:
                     self._require_funds()
@@ -129,6 +132,14 @@ class JobCreation:
     def _sources(self) -> dict[str, str]:
         """What each name in the request's data stands for."""
         return {name: names.resolve(self.session, name) for name in names.names_in(self.request.data)}
+
+    @cached_property
+    def _trainers(self) -> list[str]:
+        """The distinct addresses of the named trainers, sorted."""
+        named = self.request.trainers
+        if isinstance(named, str):
+            named = [named]
+        return sorted({self.session.address_of(str(each)) for each in named})
 
     @cached_property
     def _holdout(self) -> records.Holdout | None:
@@ -159,6 +170,7 @@ class JobCreation:
             raise InvalidOptionError("invalid title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         if request.links not in (None, "home", "lan"):
             raise InvalidOptionError(f"invalid links {request.links!r}", expected='"home" or "lan"')
+        self._check_trainers()
         self._check_test_options()
         is_named = bool(names.names_in(request.data))
         if not self._has_module:
@@ -175,6 +187,18 @@ class JobCreation:
                     raise InvalidOptionError(f"{name} has no effect on your own module", remedy="remove it")
             self._reject_reading_options("your own module", may_name_license=True)
         extras.require(extras.Extra.SPONSOR)
+
+    def _check_trainers(self) -> None:
+        count = len(self._trainers)
+        needed = self.request.training.min_trainers
+        if 0 < count < needed:
+            raise InvalidOptionError(
+                f"the job names {pluralize(count, 'trainer')}, so it could never start",
+                expected=f"at least {needed}",
+                remedy="add a --trainer, or lower --min-trainers",
+            )
+        if count > MAX_NAMED_TRAINERS:
+            raise InvalidOptionError(f"the job names {count:,} trainers", expected=f"at most {MAX_NAMED_TRAINERS}")
 
     def _check_test_options(self) -> None:
         if self.request.group_by and self.request.test is None:
@@ -233,7 +257,13 @@ class JobCreation:
         async with node.shared(self.session.signer) as host:
             sponsor = Sponsor(host, self.session.signer, report)
             number = await sponsor.open_job(
-                spec.canonical_bytes(), spec.digest(), price.offer, price.terms, spec.global_batch, key=key
+                spec.canonical_bytes(),
+                spec.digest(),
+                price.offer,
+                price.terms,
+                spec.global_batch,
+                key=key,
+                trainers=self._trainers,
             )
             await follow(sponsor, node, report, number, wait=wait)
         return number
@@ -320,7 +350,7 @@ class JobCreation:
         request = self.request
         is_local = self.session.signer.deployment.chain_id in LOCAL_CHAINS
         local_steps = request.local_steps or (1 if request.training.browsers else None)
-        return Links(request.links or ("lan" if is_local else "home"), local_steps)
+        return Links(request.links or ("lan" if is_local else "home"), local_steps, is_closed=bool(self._trainers))
 
     def _quote(
         self, spec: TrainingSpec, samples_per_s: float, input_bytes: int, worst_step_seconds: float = 0.0
@@ -337,6 +367,22 @@ class JobCreation:
             worst_step_seconds=worst_step_seconds,
         )
 
+    def _describe_alternative(self, plan: JobPlan) -> str:
+        """Say how long the job would take with or without local steps, and how to ask. Empty if there is no choice."""
+        other = plan.alternative
+        if other is None:
+            return ""
+        mode = f"{other.inner_steps} local steps" if other.local else "synchronous steps"
+        option = f"--local-steps {other.inner_steps}"
+        try:
+            price = self._quote(other, plan.samples_per_s, plan.input_bytes)
+        except HydraError as error:
+            return f"{mode} ({option}) would need other terms: {error.what}"
+        text = f"about {_describe_duration(price, self._links())} with {mode}: pass {option}"
+        if other.local and _assurance(price.spec, self._trainers) is Assurance.NONE:
+            text += " if you accept that a single false update can then plant a backdoor, or name each --trainer"
+        return text
+
     def _review(self, plan: JobPlan, price: Quote, check: GradientCheck, report: Listener) -> Plan:
         """Report a plan. Refuse a job that validators would decline, and warn if they may: opening burns a fee.
 
@@ -344,9 +390,11 @@ class JobCreation:
             JobTooLargeError: The job exceeds the chain's ceilings.
         """
         client = self.session.signer
-        lines = _describe(plan, price, check, self._links(), client.currency)
+        alternative = self._describe_alternative(plan)
+        lines = _describe(plan, price, check, self._links(), client.currency, alternative=alternative)
+        lines |= describe_trust(plan.spec, self._trainers)
         event = Plan(
-            "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items()),
+            "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items() if line),
             spec=plan.spec.to_dict(),
             first_gradient=plan.spec.first_gradient,
             gradient_check=check._asdict(),
@@ -436,7 +484,37 @@ def _describe_checking(price: Quote) -> str:
     return f"{text}, so they may decline. {advice}"
 
 
-def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency) -> dict[str, str]:
+def _assurance(spec: TrainingSpec, trainers: Sequence[str]) -> Assurance:
+    return Assurance.of(is_fully_replayed=spec.audit_rate == 1, is_closed=bool(trainers))
+
+
+def describe_trust(spec: TrainingSpec, trainers: Sequence[str]) -> dict[str, str]:
+    """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
+    assurance = _assurance(spec, trainers)
+    lines = {"trust": PLAN_WORDING[assurance]}
+    if trainers:
+        lines["trainers"] = "only " + ", ".join(trainers)
+    if assurance is Assurance.REPLAYED:
+        return lines
+    if spec.local:
+        lines["risk"] = "with local steps, a single false update can plant a backdoor, however many trainers there are"
+    elif spec.min_trainers < MIN_TRAINERS_TO_BOUND_A_LIE:
+        lines["risk"] = (
+            f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound the harm of a single "
+            f"false update; that takes --min-trainers {MIN_TRAINERS_TO_BOUND_A_LIE}"
+        )
+    return lines
+
+
+def _describe_duration(price: Quote, links: Links) -> str:
+    if links.kind == "lan":
+        return f"{timedelta(seconds=price.needs.lan_seconds)} on a LAN"
+    return f"{timedelta(seconds=price.needs.slow_link_seconds)} at {price.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+
+
+def _describe(
+    plan: JobPlan, price: Quote, check: GradientCheck, links: Links, currency: Currency, *, alternative: str
+) -> dict[str, str]:
     """Return the lines of a plan by their labels."""
     from hydra_node.compute.engine import profiler  # imports the kernels
 
@@ -448,9 +526,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
     exchange = "synchronous"
     if spec.local:
         exchange = f"every {spec.inner_steps} steps (DiLoCo)"
-    duration = f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
-    if links.kind == "home":
-        duration = f"{timedelta(seconds=needs.slow_link_seconds)} at {spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+    duration = _describe_duration(price, links)
     lines = {
         "title": job_title(spec),
         "model": describe_model(spec),
@@ -465,6 +541,7 @@ def _describe(plan: JobPlan, price: Quote, check: GradientCheck, links: Links, c
         "checking": _describe_checking(price),
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "or": alternative,
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",

@@ -46,8 +46,10 @@ class JobRequest:
         columns: How to read a file, such as which column has the labels.
         license_name: The license of the data.
         training: Epochs, batch size, LoRA and the like.
+        trainers: The addresses or local wallet names of the only trainers that may join, which makes the job *closed*.
+            The list is public and cannot be changed. Default: anyone may join.
         links: The trainers' network. Default: "home", except on a devnet.
-        local_steps: Optimizer steps per all-reduce; 1 is synchronous. Default: from `links`.
+        local_steps: Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but for a closed job from `links`.
         spec: Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`.
         payment: Further terms, such as the stake or the audit rate.
         request_id: A new name opens a second job for an otherwise equal request.
@@ -64,6 +66,7 @@ class JobRequest:
     columns: ReadOptions = field(default_factory=ReadOptions)
     license_name: str = "none"
     training: TrainingOptions = field(default_factory=TrainingOptions)
+    trainers: Sequence[str] = ()
     links: Literal["home", "lan"] | None = None
     local_steps: int | None = None
     spec: Mapping[str, Any] = field(default_factory=dict)

@@ -367,6 +367,23 @@ def test_the_confirmation_counts_steps_as_the_sponsor_did(home: Path, hydra: Com
     assert "for 100 steps?" in asked.stdout + asked.stderr
 
 
+@pytest.mark.slow
+def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra: Command, tmp_path: Path) -> None:
+    data = stored_digits(home / "nodes" / "me", scale=16)
+    job = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--links=home", "--dry-run")
+    for_anyone = " ".join(hydra(*job).stdout.split())
+    assert "exchange: synchronous, int8" in for_anyone
+    assert "Mbit/s with 20 local steps: pass --local-steps 20 if you accept" in for_anyone
+    assert "too few to bound" in for_anyone
+
+    friend = "0x" + "1" * 40
+    (tmp_path / "job.toml").write_text(f'trainer = ["me", "{friend}"]')
+    closed = " ".join(hydra(*job, "--file", str(tmp_path / "job.toml")).stdout.split())
+    assert "exchange: every 20 steps" in closed
+    assert "Mbit/s with synchronous steps: pass --local-steps 1" in closed
+    assert "you name the trainers" in closed and friend in closed
+
+
 @pytest.mark.parametrize("case", BAD_JOBS)
 def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balances: Balances, case: str) -> None:
     before = balances()

@@ -70,7 +70,7 @@ def test_a_key_opens_one_job_although_the_terms_change(
     assert client.escrow.job(number).window == (JOB if signed else second).window
     # A fee bump signs the stored call again.
     stored = client.sender.outbox.by_key(f"{client.training.address}/{moment}").call
-    assert stored.data == client.training.call("openTraining", JOB if signed else second, TRAINING).data
+    assert stored.data == client.training.call("openTraining", JOB if signed else second, TRAINING, []).data
 
 
 @pytest.mark.parametrize("accepted", [False, pytest.param(True, marks=pytest.mark.slow)])

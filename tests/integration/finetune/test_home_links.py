@@ -1,4 +1,4 @@
-"""`job create --links home --local-steps` trains with 4-bit vectors, pays honest work and slashes skipped steps."""
+"""A closed job on home links has local steps and 4-bit vectors, pays honest work and slashes skipped steps."""
 
 import json
 from pathlib import Path
@@ -18,9 +18,10 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     digits = load_digits()
     np.savez(tmp_path / "digits.npz", X=(digits.data / 16).astype(np.float32), y=digits.target)
     job = ("--model=mlp", f"--data={tmp_path / 'digits.npz'}", "--links=home", "--steps=400", "--batch=24")
-    terms = ("--local-steps=20", "--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
+    terms = ("--min-trainers=3", "--audit-rate=0.5", "--reward=100 HYDRA")
     async with Cluster.start(tmp_path, [*HONEST, CHEAT], [Node("validator")]) as cluster:
-        await cluster.open_job(*job, *terms)
+        named = [f"--trainer={cluster.addresses[node.name]}" for node in cluster.trainers]
+        await cluster.open_job(*job, *terms, *named)
         spec = (await cluster.event(SPONSOR, "plan"))["spec"]
         outcome = await cluster.finish()
         await cluster.command("job", "evaluate", str(outcome.job), "--validation")
@@ -29,6 +30,7 @@ async def test_local_steps_are_audited_paid_and_exported(tmp_path: Path) -> None
     assert (spec["codec"], spec["steps"], spec["local"]["steps"]) == ("int4", 20, 20)
     for account in (outcome.accounts[node.name] for node in HONEST):
         assert account.paid == account.owed > 0 == account.slashed
+    assert "The sponsor named the trainers" in (tmp_path / "model" / "README.md").read_text()
     cheat = outcome.accounts[CHEAT.name]
     assert cheat.slashed > cheat.owed >= cheat.paid
     assert json.loads((tmp_path / "model" / "metrics.json").read_text())["after"]["accuracy"] > 0.85

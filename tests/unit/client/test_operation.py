@@ -113,6 +113,9 @@ def test_an_event_prints_safely_and_has_one_json_form() -> None:
 @pytest.mark.parametrize(
     ("fields", "reason"),
     [
+        ({"trainers": ["0x12"]}, "not a valid address"),
+        ({"trainers": ["0x" + "a" * 40, "0x" + "A" * 40]}, "names 1 trainer, so it could never start"),
+        ({"trainers": [f"0x{number:040x}" for number in range(257)]}, "at most 256"),
         ({"links": "LAN"}, "invalid links"),
         ({"loss": print}, "need your own module"),
         ({"data": {"x": [1]}}, "need your own module"),

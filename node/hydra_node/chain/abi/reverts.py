@@ -54,6 +54,7 @@ _TEMPLATES = {
     "InvalidProof": "the proof does not match the published rewards",
     "MorePromised": "the sponsor has just promised {promisedItems} items to invited contributors; submit again",
     "NoAttempt": "training has not begun in job {jobId}",
+    "NotNamed": "the sponsor of job {jobId} has not named {wallet} as a trainer",
     "NoPeerBound": "{wallet} has not bound a peer identity",
     "NoQuorum": "the signers have a weight of {weight}, and {quorum} is needed",
     "NotAppealable": "round {round} of job {jobId} is final, under appeal or without a result",

@@ -271,6 +271,9 @@ class TrainingRegistry(Contract):
     def accuse(self, job_id: int, role: Role, cid: str, *, key: str | None = None) -> Receipt:
         return self.send("accuse", job_id, role, cid, key=key)
 
+    def admits(self, job_id: int, wallet: str) -> bool:
+        return self.view("admits", job_id, wallet)
+
     def announce_peer(self, host: bytes, port: int, *, key: str | None = None) -> Receipt:
         return self.send("announcePeer", host, port, key=key)
 
@@ -306,8 +309,10 @@ class TrainingRegistry(Contract):
     def min_trainer_stake(self) -> int:
         return self.view("minTrainerStake")
 
-    def open_training(self, job: structs.JobTerms, terms: structs.TrainingTerms, *, key: str | None = None) -> Receipt:
-        return self.send("openTraining", job, terms, key=key)
+    def open_training(
+        self, job: structs.JobTerms, terms: structs.TrainingTerms, trainers: Sequence[str], *, key: str | None = None
+    ) -> Receipt:
+        return self.send("openTraining", job, terms, trainers, key=key)
 
     def peer_of(self, wallet: str) -> bytes:
         return self.view("peerOf", wallet)

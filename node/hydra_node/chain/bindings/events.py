@@ -299,6 +299,7 @@ class TrainerLeft(JobEvent):
 @dataclass(frozen=True, slots=True)
 class TrainingOpened(JobEvent):
     terms: structs.TrainingTerms
+    trainers: list[str]
 
 
 @dataclass(frozen=True, slots=True)

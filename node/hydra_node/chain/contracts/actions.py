@@ -62,16 +62,24 @@ def prepare_top_up(client: ChainClient, role: Role) -> str:
     return client.stakes.next_key(f"top-up-{role.name.lower()}")
 
 
-def open_job(client: ChainClient, job: JobTerms, terms: CampaignTerms | TrainingTerms, key: str | None = None) -> int:
+def open_job(
+    client: ChainClient,
+    job: JobTerms,
+    terms: CampaignTerms | TrainingTerms,
+    key: str | None = None,
+    *,
+    trainers: Sequence[str] = (),
+) -> int:
     """Escrow the reward, pay the opening fee and return the job's ID. Raises `RevertedError`.
 
-    An idempotency `key` opens at most one job, with the terms of the first call that was signed.
+    An idempotency `key` opens at most one job, with the terms of the first call that was signed. If a training
+    job names the addresses of `trainers`, nobody else can join it.
     """
     with ensure_allowance(client, client.escrow.address, job.reward + client.escrow.opening_fee(job.reward)):
         if isinstance(terms, CampaignTerms):
             receipt = client.submissions.open_campaign(job, terms, key=key)
         else:
-            receipt = client.training.open_training(job, terms, key=key)
+            receipt = client.training.open_training(job, terms, list(trainers), key=key)
     return receipt.event(JobOpened).job_id
 
 

@@ -90,8 +90,9 @@ def create(
     validation_split: Annotated[float | None, typer.Option(help="Fraction to hold out.", min=0, max=0.9)] = None,
     seed: Annotated[int, typer.Option(help="Random seed.", min=0, max=2**32)] = 1,
     min_trainers: Annotated[int, typer.Option(help="Trainers required to start.", min=1, max=64)] = 2,
+    trainer: Annotated[list[str], typer.Option(help="Admit only this address or wallet. Repeatable.")] = [],
     links: Annotated[Literal["home", "lan"] | None, typer.Option(help="Default: home, but lan on devnets.")] = None,
-    local_steps: Annotated[int | None, typer.Option(help="Steps per all-reduce. Default: by --links.", min=1)] = None,
+    local_steps: Annotated[int | None, typer.Option(help="Steps per all-reduce; see the plan.", min=1)] = None,
     browsers: Annotated[bool, typer.Option("--browsers", help="Plan for phones too: larger steps.")] = False,
     file: Annotated[Path | None, typer.Option(callback=apply_job_file, is_eager=True, help="Options in TOML.")] = None,
     help_all: Annotated[
@@ -127,6 +128,7 @@ def create(
         columns=columns.read_options(),
         license_name=license_name,
         training=TrainingOptions(**{field.name: context.params[field.name] for field in fields(TrainingOptions)}),
+        trainers=trainer,
         links=links,
         local_steps=local_steps,
         spec=context.meta.get(SPEC_OVERRIDES, {}),

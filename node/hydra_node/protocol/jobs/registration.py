@@ -230,7 +230,15 @@ def seconds_left(job: Job, now: int) -> int:
 
 
 def require_open(client: ChainClient, job_id: int) -> None:
-    """Raise RegistrationError unless the job is open or forming its committee, or this wallet has joined it."""
+    """Raise RegistrationError unless the job is open or forming its committee, or this wallet has joined it.
+
+    A job whose sponsor has named its trainers is open only to them.
+    """
+    if not client.training.admits(job_id, client.address):
+        raise RegistrationError(
+            f"job {job_id} is closed, and its sponsor has not named {client.address} as a trainer",
+            remedy="use the --wallet whose address you gave the sponsor, or join another job",
+        )
     if not seconds_left(client.escrow.job(job_id), chain_time(client.rpc)) and not has_joined(client, job_id):
         raise RegistrationError(
             f"job {job_id}: {current_phase(client, job_id)}",

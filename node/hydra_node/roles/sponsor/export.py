@@ -13,6 +13,7 @@ import msgspec
 import numpy as np
 
 from hydra_node.chain.amounts import pluralize
+from hydra_node.chain.bindings.events import TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine import profiler, serialization
 from hydra_node.compute.engine.evaluate import evaluate_model, read_checkpoint
@@ -30,6 +31,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.inputs import open_program, open_samples
 from hydra_node.protocol.jobs.job import audit_warnings, checkpoint_limit, load_spec, pin_model
+from hydra_node.roles.sponsor.assurance import CARD_WORDING, Assurance
 from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
     ADAPTER_FOLDER,
@@ -65,6 +67,8 @@ tags: [hydra]
 {metrics}
 {test_results}
 ## Verification
+{assurance}
+
 {coverage}
 
 {warnings}To replay all of it on any machine, while a peer has the job's records, run `hydra-node job verify {job}`.
@@ -123,6 +127,7 @@ class TrainedModel(NamedTuple):
     warnings: tuple[str, ...] = ()
     certifications: tuple[Certification, ...] = ()
     is_own: bool = False
+    assurance: Assurance = Assurance.NONE
 
 
 async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
@@ -134,7 +139,15 @@ async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> Trai
     for warning in warnings:
         _log.warning("job %d: %s", job_id, warning)
     certifications = head_of(client.history, job_id).certifications[: document.segments]
-    return TrainedModel(job_id, spec, checkpoint, warnings, certifications)
+    (opened,) = client.history.find(TrainingOpened, job_id=job_id)
+    assurance = Assurance.of(is_fully_replayed=was_fully_replayed(spec, document), is_closed=bool(opened.trainers))
+    return TrainedModel(job_id, spec, checkpoint, warnings, certifications, assurance=assurance)
+
+
+def was_fully_replayed(spec: TrainingSpec, result: settlements.SettlementDocument) -> bool:
+    """Return whether the committee had to replay each step of a model before certifying it, and seems to have."""
+    # A certified false step proves that its signers did not replay it.
+    return spec.audit_rate == 1 and result.steps > 0 and not result.false_steps
 
 
 def read_recipe(program: Program) -> Recipe:
@@ -371,7 +384,7 @@ def describe_coverage(audit_rate: float, certifications: Sequence[Certification]
     if audit_rate == 0:
         return f"{certified} They checked its signatures, and replayed nothing."
     if audit_rate == 1:
-        return f"{certified} Each of them replayed it first."
+        return f"{certified} Each of them had to replay it first."
     return (
         f"{certified} The committee was paid to replay {100 * audit_rate:g}% of the steps in full, and enough single "
         "contributions that skipping work loses money. That does not exclude a false step."
@@ -417,6 +430,7 @@ def _model_card(
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
         metrics=_metrics_section(trained, recipe, metrics),
         test_results=test_results,
+        assurance=CARD_WORDING[trained.assurance],
         coverage=describe_coverage(spec.audit_rate, trained.certifications),
         warnings="".join(f"**Warning:** {warning}.\n\n" for warning in trained.warnings),
         usage=_usage(recipe),

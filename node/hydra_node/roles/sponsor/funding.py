@@ -1,7 +1,7 @@
 """The sponsor workflow: open a campaign, build a dataset from its submissions, and fund a training job."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
@@ -122,6 +122,7 @@ class Sponsor:
         samples_per_step: int,
         *,
         key: str | None = None,
+        trainers: Sequence[str] = (),
     ) -> int:
         """Escrow a reward, open a training job and return its ID. Raises the same errors as `open_campaign`.
 
@@ -132,9 +133,10 @@ class Sponsor:
             terms: On-chain step count, rate and stake.
             samples_per_step: Global batch size, used to check that the reward covers the job.
             key: Idempotency key, as for `open_campaign`.
+            trainers: The only addresses that may join. Default: anyone may.
         """
         await asyncio.to_thread(check_training, self.client, offer, terms, terms.steps * samples_per_step)
-        job = await self._open(spec, spec_hash, offer, terms, key)
+        job = await self._open(spec, spec_hash, offer, terms, key, trainers=trainers)
         self._report(JobCreated(f"job {job} is open", job=job, reward_wei=offer.reward))
         return job
 
@@ -298,10 +300,17 @@ class Sponsor:
         return amount
 
     async def _open(
-        self, spec: bytes, spec_hash: bytes, offer: Offer, terms: CampaignTerms | TrainingTerms, key: str | None
+        self,
+        spec: bytes,
+        spec_hash: bytes,
+        offer: Offer,
+        terms: CampaignTerms | TrainingTerms,
+        key: str | None,
+        *,
+        trainers: Sequence[str] = (),
     ) -> int:
         job = offer.job_terms(spec_hash, str(await self.add(spec)))
-        return await asyncio.to_thread(actions.open_job, self.client, job, terms, key)
+        return await asyncio.to_thread(actions.open_job, self.client, job, terms, key, trainers=trainers)
 
     def _failure(self, campaign: int, reason: str) -> CampaignFailedError:
         refunded = self.client.currency.format(self._history.find(JobEnded, job_id=campaign)[0].refund)

@@ -58,6 +58,18 @@ class Links(NamedTuple):
         outer_steps = math.ceil(spec.steps / max(1, most))
         return with_local_steps(spec, math.ceil(spec.steps / outer_steps), self.max_lr)
 
+    def alternative(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec | None:
+        """Return the job with local steps if `adapt` makes it synchronous, and the reverse. Arguments as for `adapt`.
+
+        The result is None if the job is synchronous and local steps would not suit it.
+        """
+        if self.adapt(spec, samples_per_s).local:
+            return self._replace(local_steps=1).adapt(spec, samples_per_s)
+        if spec.browsers:
+            return None
+        trusting = self._replace(local_steps=None, is_closed=True).adapt(spec, samples_per_s)
+        return trusting if trusting.local else None
+
 
 def exchange_seconds(spec: TrainingSpec) -> float:
     """Return the duration of one all-reduce on the job's slowest links, or on its relay if that is slower."""

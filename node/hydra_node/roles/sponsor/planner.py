@@ -50,6 +50,7 @@ class JobPlan(NamedTuple):
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
+        alternative: For comparing times, the job with local steps if `spec` has none, and the reverse.
     """
 
     spec: TrainingSpec
@@ -62,6 +63,7 @@ class JobPlan(NamedTuple):
     input_bytes: int
     working_bytes: int
     has_rounded_weights: bool
+    alternative: TrainingSpec | None
 
 
 def draft(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
@@ -249,7 +251,11 @@ def finalize(
     overrides = overrides or {}
     if "min_link_speed" in overrides:  # which decides how often trainers can afford to communicate
         spec = apply_overrides(spec, {"min_link_speed": overrides["min_link_speed"]})
-    spec = apply_overrides((links or Links()).adapt(spec, speed), overrides)
+    links = links or Links()
+    alternative = links.alternative(spec, speed)
+    if alternative and "codec" in overrides:
+        alternative = apply_overrides(alternative, {"codec": overrides["codec"]})
+    spec = apply_overrides(links.adapt(spec, speed), overrides)
     model.program = replace(program, spec=spec)
     if spec.local:
         speed = profiler.measure(model, train)  # now with the inner optimizer
@@ -267,6 +273,7 @@ def finalize(
         input_bytes=input_bytes(ipfs, spec),
         working_bytes=profiler.working_bytes(model.program),
         has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
+        alternative=alternative,
     )
 
 

@@ -12,11 +12,11 @@ from typing import NamedTuple, NoReturn
 from rich.filesize import decimal
 
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
+from hydra_node.chain.bindings.events import TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.projection import running_jobs
-from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.events.store import EventStore
+from hydra_node.chain.enums import State
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
@@ -119,7 +119,7 @@ class JobFinder:
                 chosen = None
             if chosen is not None:
                 return chosen
-            if reason or not set(_training_jobs(self.client.history, State.FORMING)):
+            if reason or not set(_training_jobs(self.client, State.FORMING)):
                 self._take_spare().close()
             text = f"taking no job while {reason}" if reason else "waiting for a training job"
             if text != reported:
@@ -242,7 +242,7 @@ class JobFinder:
         allowance = PREFETCH_BYTES
         while True:
             await asyncio.sleep(POLL_SECONDS)
-            forming = set(_training_jobs(self.client.history, State.FORMING)) - tried
+            forming = set(_training_jobs(self.client, State.FORMING)) - tried
             if not forming or self.options.availability.current_pause_reason():
                 continue
             job_id = max(forming)
@@ -265,10 +265,12 @@ class JobFinder:
                 _log.info("job %d: not fetched in advance: %s", job_id, error)
 
 
-def _training_jobs(history: EventStore, state: State) -> list[int]:
-    """Return the training jobs that are forming or active, as `state` says, oldest first."""
-    running = [job_id for job_id, opened in running_jobs(history).items() if opened.kind == Kind.TRAINING]
-    return [job_id for job_id in running if job_state(history, job_id).state == state]
+def _training_jobs(client: ChainClient, state: State) -> list[int]:
+    """Return the training jobs that admit this wallet and are forming or active, as `state` says, oldest first."""
+    history = client.history
+    openings = [each for job_id in running_jobs(history) for each in history.find(TrainingOpened, job_id=job_id)]
+    admitting = [each.job_id for each in openings if not each.trainers or client.address in each.trainers]
+    return [job_id for job_id in admitting if job_state(history, job_id).state == state]
 
 
 def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
@@ -278,7 +280,7 @@ def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
     """
     in_progress = []
     others = []
-    for job_id in reversed(_training_jobs(client.history, State.ACTIVE)):
+    for job_id in reversed(_training_jobs(client, State.ACTIVE)):
         entry = client.training.trainer(job_id, client.address)
         if entry.banned:
             continue

@@ -61,4 +61,4 @@ def test_the_model_card_says_what_was_replayed() -> None:
     second = Certification(1, 30, Certificate(40, b"", b"", ""), signers=2)
     text = describe_coverage(0.5, [first, second])
     assert "at least 1 validator." in text and "50% of the steps" in text and "does not exclude" in text
-    assert "replayed nothing" in describe_coverage(0, [first]) and "replayed it first" in describe_coverage(1, [first])
+    assert "replayed nothing" in describe_coverage(0, [first]) and "replay it first" in describe_coverage(1, [first])

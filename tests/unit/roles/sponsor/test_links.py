@@ -119,6 +119,14 @@ def test_batch_sizing_is_pointless_if_the_batch_hardly_affects_the_time(batch: i
     assert is_overhead_bound(FlatModel.of(program), digits_samples()) == bound
 
 
+def test_the_alternative_is_what_asking_for_it_gives() -> None:
+    faster = Links("home").alternative(SPEC, 100)
+    assert faster and faster.local and faster == Links("home", faster.inner_steps).adapt(SPEC, 100)
+    assert CLOSED.alternative(SPEC, 100) == Links("home", 1).adapt(SPEC, 100)
+    assert Links("lan").alternative(SPEC, 100) is None
+    assert Links("home", 1).alternative(SPEC.replace(browsers=True), 100) is None
+
+
 def test_a_slow_enough_model_needs_no_local_steps() -> None:
     assert chosen(CLOSED, 0.5) == SPEC
 

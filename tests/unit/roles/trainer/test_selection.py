@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated
+from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, TrainingOpened
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Kind, State
 from hydra_node.p2p.identity import Identity
@@ -37,6 +37,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
     history = FakeHistory()
     for job, state in states.items():
         history.emit(JobOpened, job_id=job, kind=Kind.TRAINING)
+        history.emit(TrainingOpened, job_id=job, trainers=[])
         history.emit(JobUpdated, job_id=job, job=SimpleNamespace(state=state))
     for job, step in reached.items():
         history.emit(Certified, job_id=job, certificate=Certificate(step, b"", b"", ""))
@@ -48,6 +49,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
         escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
         training=SimpleNamespace(
             trainer=lambda job, _wallet: SimpleNamespace(banned=False, peer_key=joined.get(job, bytes(32))),
+            admits=lambda _job, _wallet: True,
             terms=lambda _job: SimpleNamespace(steps=STEPS),
         ),
     )

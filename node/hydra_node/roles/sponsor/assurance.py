@@ -1,0 +1,48 @@
+"""What protects a job's model from a false update, as its plan and its model card state it.
+
+Sampled audits make skipped work unprofitable, so they protect the pay. They miss most single lies, so only a replay of
+every step, or the sponsor's choice of trainers, protects the model.
+"""
+
+from enum import Enum
+
+MIN_TRAINERS_TO_BOUND_A_LIE = 8
+"""With fewer trainers, one contribution of an ordinary norm is too large a part of a step."""
+
+
+class Assurance(Enum):
+    """The strongest reason to believe that a model contains no false update."""
+
+    REPLAYED = "replayed"
+    NAMED_TRAINERS = "named trainers"
+    NONE = "none"
+
+    @classmethod
+    def of(cls, *, is_fully_replayed: bool, is_closed: bool) -> "Assurance":
+        """Return what holds, given whether validators replay every step and whether the sponsor names the trainers."""
+        if is_fully_replayed:
+            return cls.REPLAYED
+        if is_closed:
+            return cls.NAMED_TRAINERS
+        return cls.NONE
+
+
+PLAN_WORDING = {
+    Assurance.REPLAYED: "every step will be replayed, so you get a verified model if the committee is honest",
+    Assurance.NAMED_TRAINERS: "you name the trainers, and must trust them, since not every step will be replayed",
+    Assurance.NONE: (
+        "anyone can train and not every step will be replayed, so a stranger can poison the model. "
+        "To prevent that, name each --trainer or pass --audit-rate 1"
+    ),
+}
+CARD_WORDING = {
+    Assurance.REPLAYED: "**Verified model:** every step was replayed, provided that the committee was honest.",
+    Assurance.NAMED_TRAINERS: (
+        "**The sponsor named the trainers.** Nothing shows that every step was replayed, so the model is as "
+        "trustworthy as they are, and as anybody to whom they passed work."
+    ),
+    Assurance.NONE: (
+        "**Anyone could train this model.** Nothing shows that every step was replayed, so it may contain a "
+        "stranger's false update, such as a backdoor."
+    ),
+}
