@@ -23,12 +23,18 @@ WITH_NODE := PATH="$(CURDIR)/$(VENV)/bin:$$PATH"
 BROWNIE_TEST := HOME="$(CURDIR)/.home" PATH="$(CURDIR)/.home/bin:$$PATH" .venv-contracts/bin/brownie test
 PYTEST = HYDRA_SEED=$(SEED) $(PY) -m pytest --hypothesis-seed=$(SEED)
 # Whole files go to each worker, in the order given, so that the short unit tests fill the end of a run.
-PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder --junitxml=build/junit/$@.xml
-TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/unit benchmarks/tests
+DISTRIBUTION = loadfile
+PARALLEL = -n $(WORKERS) --dist $(DISTRIBUTION) --no-loadscope-reorder --junitxml=build/junit/$@.xml
+DURATIONS := --durations=0 --durations-min=20
+TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/sweeps tests/unit benchmarks/tests
 SOURCES := node validator tests benchmarks harness examples scripts
 LINT := style layers types javascript
 # The longest part of the gate starts first.
-PARTS := python $(LINT) contracts
+GATE_PARTS := python $(LINT) contracts
+PARTS := $(GATE_PARTS)
+VERIFY_PARTS := gate demo $(shell $(PYTHON) -I tests/support/parts.py)
+# A name without its number, such as `attacks`, selects all parts of that suite.
+UNKNOWN_PARTS = $(strip $(foreach name,$(PARTS),$(if $(filter $(name) $(name)-%,$(VERIFY_PARTS)),,$(name))))
 RELEASE := build/release
 REHEARSAL := build/rehearsal
 
@@ -43,8 +49,8 @@ WINE := build/windows/.installed
 ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
-.PHONY: help demo demo-finetune test install lint verify test-attacks test-phones rehearsal chaos generate docs bench \
-	test-windows test-arm release clean data _python $(LINT:%=_%) _contracts _smoke _slow _schedules
+.PHONY: help demo demo-finetune test install lint verify parts test-attacks test-phones rehearsal chaos generate docs bench \
+	test-windows test-arm release clean data _python $(LINT:%=_%) _contracts _smoke _forge
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -68,14 +74,21 @@ lint: $(NODE) ## style, import layers and types, for Python and JavaScript
 ifneq ($(origin SEED),command line)
 verify: SEED := $(shell $(PYTHON) -c 'import random; print(random.randrange(2, 10**6))')
 endif
-verify: ## the gate, the demo on two chains and every slow test, with a fresh seed (SEED=n replays one)
-	@echo "verify: seed $(SEED); replay with: make verify SEED=$(SEED)"
-	$(MAKE) --jobs=3 install $(CLUSTER) $(SLITHER)
-	$(MAKE) test SEED=$(SEED)
-	$(MAKE) demo SEED=$(SEED) CHAIN=embedded
-	$(MAKE) demo SEED=$(SEED) CHAIN=ganache
-	$(MAKE) --jobs=2 _slow _schedules SEED=$(SEED)
+verify: PARTS = $(VERIFY_PARTS)
+verify: ## the gate and every slow test, with a fresh seed (PARTS=names runs fewer, SEED=n replays)
+	$(if $(UNKNOWN_PARTS),$(error there is no part $(UNKNOWN_PARTS); choose from: $(VERIFY_PARTS)))
+	@echo "verify: seed $(SEED)"
+	@$(MAKE) --jobs=2 install
+	@failed=; for part in $(filter $(PARTS) $(PARTS:=-%),$(VERIFY_PARTS)); do \
+		started=$$(date +%s); \
+		$(MAKE) _verify-$$part SEED=$(SEED) || failed="$${failed:+$$failed }$$part"; \
+		echo "verify: $$part took $$(($$(date +%s) - started)) s"; \
+	done; \
+	test -z "$$failed" || { echo "verify: failed; replay with: make verify SEED=$(SEED) PARTS='$$failed'"; exit 1; }
 	@echo "verify: passed with seed $(SEED)"
+
+parts: ## list the parts of make verify
+	@echo $(VERIFY_PARTS)
 
 test-attacks: $(NODE) ## play the known attacks on the protocol and print who gains and who loses
 	$(PYTEST) $(PARALLEL) tests/attacks tests/unit/validator/test_limits.py
@@ -121,18 +134,29 @@ _contracts:
 	$(BROWNIE_TEST) tests/contracts --network hydra-test --junitxml=build/junit/$@.xml
 
 # Slow tests wait for blocks and timeouts about half of the time, so three workers fit on two cores.
-_smoke _slow: WORKERS = 3
+_smoke: WORKERS = 3
+_verify-%: WORKERS = 3
 
 _smoke: install
-	$(PYTEST) $(PARALLEL) --durations=0 --durations-min=20 -m smoke $(TESTS)
+	$(PYTEST) $(PARALLEL) $(DURATIONS) -m smoke $(filter-out tests/toolchain,$(TESTS))
 
-_slow: install $(CLUSTER) $(SLITHER)
-	$(PYTEST) $(PARALLEL) -m "slow and not stress" $(TESTS)
+# Forge has no timeouts, so it can use the time in which the demo waits.
+_forge: install
+	nice -n 19 env $(PYTEST) --junitxml=build/junit/$@.xml $(DURATIONS) -m smoke tests/toolchain
 
-# The schedules run in virtual time, so they yield to tests with real timeouts.
-_schedules: $(DEV)
-	nice -n 19 env $(PYTEST) -n $(WORKERS) -m stress tests/unit/allreduce/test_many_schedules.py \
-		tests/unit/validator/test_simulated_jobs.py
+_verify-gate:
+	@$(PY) -m scripts.gate $(GATE_PARTS)
+
+# CI runs the demo on the embedded chain.
+_verify-demo:
+	$(MAKE) demo CHAIN=ganache
+
+$(filter _verify-contracts%,$(VERIFY_PARTS:%=_verify-%)): $(SLITHER)
+_verify-scoring: $(CLUSTER)
+_verify-schedules-%: DISTRIBUTION = worksteal
+
+_verify-%:
+	$(PYTEST) $(PARALLEL) $(DURATIONS) --part=$* $(TESTS)
 
 # --- installation -----------------------------------------------------------------------------------------------------
 

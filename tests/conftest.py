@@ -2,7 +2,7 @@
 
 import gc
 import os
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 
 import pytest
 
@@ -29,3 +29,12 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.set_threshold(*thresholds)
         gc.collect()
         gc.freeze()
+
+
+@pytest.fixture
+def infrequent_gc() -> Iterator[None]:
+    """Collect garbage less often: each simulation leaves about 1 MB, and collection would take 10% of the time."""
+    gc.disable()
+    yield
+    gc.enable()
+    gc.collect()

@@ -1,4 +1,4 @@
-"""The table that `make test-attacks` prints."""
+"""The table that `make test-attacks` prints, and the attacks' time limit."""
 
 import textwrap
 from collections.abc import Callable, Mapping
@@ -7,6 +7,12 @@ import pytest
 
 HYDRA = 10**18
 NAME_WIDTH = 86
+LIVELOCK_SECONDS = 1800
+"""The waits of an attack fail when its job stalls. This limit only ends a job that stays busy and never finishes."""
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    item.add_marker(pytest.mark.timeout(LIVELOCK_SECONDS))
 
 
 @pytest.fixture

@@ -18,11 +18,10 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.web.gateway.pay.bonds import WageTerms
 from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
 from tests.support.gateway import staked_nodes, start_staked
-from tests.support.training.trainers import is_
+from tests.support.training.trainers import Event, is_
 from tests.support.validator.audited_job import STAKE, audited_job
 from tests.support.validator.validators import HYDRA, World, running_world
 
-pytestmark = pytest.mark.timeout(900)
 JOB = {
     "micro_batch": 2, "steps": 30, "global_batch": 400, "audit_rate": 1, "rate": HYDRA // 10**6,
     "min_trainers": 2, "shares": "equal", "browsers": True,
@@ -32,14 +31,13 @@ EARLIER_JOB = 99
 
 
 class Saboteur(FlatModel):
-    """Works honestly at first."""
+    """Works honestly until it is told to lie."""
 
-    results = 0
+    is_lying = False
 
     def micro_gradient(self, batch: MicroBatch) -> Gradient:
-        self.results += 1
         result = super().micro_gradient(batch)
-        return result._replace(vector=result.vector + 1) if self.results > 30 else result
+        return result._replace(vector=result.vector + 1) if self.is_lying else result
 
 
 @pytest.fixture
@@ -53,27 +51,36 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         job = await enter(audited_job(world, {"validator": ()}, "gateway", "ann", images=500, **JOB))
         wallet = job.client("gateway")
         honest = ScriptedBrowser(1, await asyncio.to_thread(FlatModel.of, job.job.program), wallet.address)
-        liar = ScriptedBrowser(2, await asyncio.to_thread(Saboteur.of, job.job.program), wallet.address)
+        saboteur = await asyncio.to_thread(Saboteur.of, job.job.program)
+        liar = ScriptedBrowser(2, saboteur, wallet.address)
         with Ledger.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
             ledger.open_job(EARLIER_JOB, WageTerms(BOND, BOND, 0))
             ledger.record(EARLIER_JOB, 0, Work({Visitor(each.address, each.address): 1 for each in (honest, liar)}))
             ledger.close_job(EARLIER_JOB, 1, 2 * BOND)
 
-        peer = ("--bootstrap", str(job.host.address))
-        gateway = await start_staked(world, "gateway", "gateway", "--web=127.0.0.1:0", "--check-rate=0", *peer)
+        options = ("--web=127.0.0.1:0", "--check-rate=0", "--bootstrap", str(job.host.address))
+        gateway = await start_staked(world, "gateway", "gateway", *options, module="tests.support.patient_gateway")
         (await enter(staked_nodes())).append(gateway)
-        url = (await gateway.wait_for(is_("gateway")))["url"].rstrip("/")
+
+        async def reported(kind: str) -> Event:
+            """Wait for an event of the gateway, for as long as the job makes progress."""
+            await job.until(lambda: any(each["event"] in (kind, "ended") for each in gateway.events), kind)
+            return await gateway.wait_for(is_(kind))
+
+        url = (await reported("gateway"))["url"].rstrip("/")
         http = await enter(aiohttp.ClientSession())
-        await gateway.wait_for(is_("joined"))
+        await reported("joined")
         await job.until(lambda: requests.get(f"{url}/compute/offer", timeout=60).json(), "the offer")
         await enter(in_background(*[each.work(await each.connect(http, url)) for each in (honest, liar)]))
         await job.train("ann")
 
-        await gateway.wait_for(is_("step"))
+        await reported("step")
         for each in (honest, liar):
             assert int((await each.withdraw(http, url))["locked_wei"]) >= STAKE
-        traced = await gateway.wait_for(is_("liar_traced"))
-        result = await gateway.wait_for(is_("gateway_result"))
+        saboteur.is_lying = True
+        result = await reported("gateway_result")
+        traced = next(filter(is_("liar_traced"), gateway.events), None)
+        assert traced is not None, f"no lie was traced: {result['message']}"
         slashed = (await job.event(TrainerBanned, trainer=wallet.address)).slashed
 
         assert liar.address in traced["message"] and result["banned"] == 1

@@ -24,7 +24,6 @@ from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs.rendezvous import discover_peers
 from tests.support.chain.committee import skip_time
-from tests.support.chain.history import wait_for_event
 from tests.support.p2p.peers import peer as start_peer
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.validators import (
@@ -38,7 +37,7 @@ from tests.support.validator.validators import (
     running_world,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
+pytestmark = pytest.mark.slow
 Outcome = Callable[..., None]
 APPEALS = pytest.mark.parametrize("world", [WINDOW], indirect=True)
 
@@ -198,7 +197,12 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
         await asyncio.to_thread(actions.stake, spy, Role.VALIDATOR, HYDRA)
         honest = campaign.submitter(host, "honest")
         submission = await honest.contribute(campaign.data(), wait=False)
-        await wait_for_event(spy.history, lambda history: history.find(ResultProposed), "a result", 120)
+
+        def proposals() -> list[ResultProposed]:
+            spy.history.refresh()
+            return spy.history.find(ResultProposed)
+
+        await eventually(proposals, "a result", monitor=validator)
         vote = (await asyncio.to_thread(actions.appeal, spy, campaign.id, 1)).event(VoteOpened).vote_id
         await asyncio.to_thread(spy.voting.send, "report", vote, b"")
         payload = Cid.parse(spy.history.find(Revealed)[0].cid)

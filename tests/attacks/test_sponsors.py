@@ -34,7 +34,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0, grace_seconds=900)
 
 
-@pytest.mark.parametrize("ending", ["cancellation", "deadline"])
+@pytest.mark.parametrize("ending", [pytest.param("cancellation", marks=pytest.mark.smoke("I2")), "deadline"])
 async def test_checked_steps_are_paid_although_a_mole_claims_to_train(
     world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch, ending: str
 ) -> None:

@@ -128,6 +128,7 @@ async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, 
     assert accounts.document.steps == 40
 
 
+@pytest.mark.smoke("I4", "I6")
 async def test_trainers_that_only_stall_lock_their_stake_until_the_deadline(world: World, outcome: Outcome) -> None:
     async with (
         audited_job(world, {"val": Seat()}, "eve", "sybil", stall_seconds=STALL_SECONDS) as job,

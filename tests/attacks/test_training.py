@@ -50,7 +50,7 @@ def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0, appeal_seconds=getattr(request, "param", 0), grace_seconds=900)
 
 
-@pytest.mark.smoke
+@pytest.mark.smoke("I1", "I3")
 async def test_false_gradients_and_lazy_votes_cost_only_their_authors(world: World, outcome: Outcome) -> None:
     committee = {"val": Seat(7), "other": Seat(7), "mallory": Seat(2, DeadEvidence), "lazy": Seat(2, Lazy)}
     async with audited_job(world, committee, "ann", "eve") as job:
@@ -146,7 +146,7 @@ async def test_an_appeal_clears_and_pays_a_falsely_convicted_trainer(world: Worl
     assert accounts.document.model and not juror.reported("accepted"), "the juror never followed the job"
 
 
-@pytest.mark.parametrize("flaw", ["withheld", "invalid"])
+@pytest.mark.parametrize("flaw", [pytest.param("withheld", marks=pytest.mark.smoke("I5")), "invalid"])
 async def test_a_certified_segment_that_is_flawed_pays_nobody(world: World, outcome: Outcome, flaw: str) -> None:
     """The test holds the committee's key while it certifies. A real validator then computes the round."""
     async with audited_job(world, {}, "val", "ann", "eve") as job:

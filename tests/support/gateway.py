@@ -118,10 +118,10 @@ async def staked_nodes() -> AsyncIterator[list[TrainerProcess]]:
             print(*(event for event in each.events[-6:] if event["event"] != "step"), sep="\n")
 
 
-async def start_staked(world: World, name: str, *arguments: str) -> TrainerProcess:
+async def start_staked(world: World, name: str, *arguments: str, module: str = "hydra_node") -> TrainerProcess:
     home = world.folder / name
     command = [
-        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", "hydra_node", *arguments),
+        *("env", f"HYDRA_HOME={home / 'home'}", "OMP_NUM_THREADS=1", sys.executable, "-m", module, *arguments),
         *("--json", "--yes", "--stake", f"{STAKE} wei", "--wallet", name, "--keystore", str(home / "keystore")),
         *("--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json")),
         *("--password-file", str(home / "password"), "--data-dir", str(home / "data")),

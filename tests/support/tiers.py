@@ -1,14 +1,46 @@
-"""A pytest plug-in that assigns tests to tiers, and fails unexpected skips in CI."""
+"""A pytest plug-in that assigns tests to tiers and parts, and fails unexpected skips in CI."""
 
 import os
 import re
 from collections.abc import Generator
+from pathlib import Path
 from typing import TypeVar
 
 import pytest
 
+from tests.support.parts import PARTS, suite_of
+
 GATE = ("tests/unit/", "tests/integration/", "benchmarks/tests/")
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=list(PARTS), help="run only this part of the slow tests")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare a part from importing the tests of other suites."""
+    part = config.getoption("part")
+    if part is None or not collection_path.match("test_*.py"):
+        return None
+    file = collection_path.relative_to(config.rootpath).as_posix()
+    return None if suite_of(file) is PARTS[part] else True
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest reorders the tests by their fixtures
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keep only the part's share of its suite's slow tests."""
+    part = config.getoption("part")
+    if part is None:
+        return
+    suite = PARTS[part]
+    slow = [item for item in items if item.get_closest_marker("slow") and not item.get_closest_marker("stress")]
+    share = slice(suite.part_names.index(part), None, suite.parts)
+    if suite.splits_files:
+        items[:] = slow[share]
+    else:
+        files = sorted({item.path for item in slow})[share]
+        items[:] = [item for item in slow if item.path in files]
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -23,12 +23,8 @@ def _fresh_home() -> None:
 
 
 @pytest.mark.smoke
-def test_functions_reverts_and_attacks() -> None:
-    script("forge.py", "test", "--fuzz-seed", str(SEED), "--no-match-test", "^invariant_")
-
-
-def test_invariants() -> None:
-    script("forge.py", "test", "--fuzz-seed", str(SEED), "--match-test", "^invariant_")
+def test_functions_attacks_and_invariants() -> None:
+    script("forge.py", "test", "--fuzz-seed", str(SEED))
 
 
 def test_deployment_scripts_and_jobs_on_another_chain() -> None:

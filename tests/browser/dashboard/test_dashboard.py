@@ -78,7 +78,6 @@ async def contribute(scene: Scene) -> int:
         return (await submitter.outcome(await submitter.contribute(prepared, wait=False))).amount_wei
 
 
-@pytest.mark.smoke
 def test_see_a_scored_campaign(scene: Scene) -> None:
     assert scene.background.run(contribute(scene), 300) > 900 * HYDRA
     page = scene.open()

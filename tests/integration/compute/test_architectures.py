@@ -25,7 +25,6 @@ def digests(steps, names=(), *, device="cpu", threads=1, python=sys.executable, 
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize("name", ARCHITECTURES | RELATIVES)
 def test_the_gradient_is_close_to_torchs(name):
     model, loss, batch = architectures.build(name)
@@ -46,7 +45,6 @@ def test_the_comparison_with_torch_accepts_it_with_dropout(name):
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
 def test_100_steps_give_one_digest(tmp_path):
     expected = digests(100)
     assert len(set(expected.values())) == len(ARCHITECTURES)

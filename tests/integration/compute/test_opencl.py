@@ -63,7 +63,6 @@ def totals_after(runs, runner, graph, inputs):
     return {name: self_test.digest(total) for name, total in totals.items()}
 
 
-@pytest.mark.smoke
 def test_the_device_passes_the_self_test_and_is_used():
     graph, inputs, frozen = layers()
     tested = devices.tested_executor(frozen, DEVICE)

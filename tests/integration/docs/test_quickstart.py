@@ -14,7 +14,7 @@ from tests.support.commands import run_in
 from tests.support.tutorials import blocks_of, shell_running
 
 
-@pytest.mark.smoke
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
     (install, activate), first_job, (export, dashboard), _join = blocks_of("quickstart.md")

@@ -14,7 +14,7 @@ pytestmark = [
 ]
 
 
-@pytest.mark.smoke
+@pytest.mark.slow
 def test_all_keys_are_found_after_a_tenth_of_the_peers_was_killed() -> None:
     draw = random.Random(4)
     with many_peers(64) as peers:

@@ -76,7 +76,6 @@ def test_trainer_ends_with_the_model_of_its_own_loop(tmp_path: Path, options: di
         assert distance(Loop(each.model).values(), Loop(plain.model).values(), start) < 1e-5
 
 
-@pytest.mark.smoke
 def test_the_ranks_of_torchrun_are_one_member() -> None:
     torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--nproc-per-node=2", "--no-python"]
     loop, plain = Loop(data=MASKED), Loop(data=MASKED)

@@ -40,6 +40,7 @@ from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
 from tests.support.chain.committee import skip_time
 from tests.support.items import from_arrays
+from tests.support.progress import stall_timeout
 from tests.support.training.cheats import cheating_collective
 from tests.support.training.programs import mlp_program, publish
 from tests.support.validator.agents import Agent
@@ -139,10 +140,11 @@ class AuditedJob:
         return receipt.event(Accused)
 
     async def until(self, probe: Callable[[], T], what: str) -> T:
-        """Return the first truthy result of `probe`. Fail at once if an agent does."""
+        """Return the first truthy result of `probe`. Fail at once if an agent does, and later if all fall silent."""
         try:
-            async with asyncio.timeout(HUNG_SECONDS):
+            async with stall_timeout(HUNG_SECONDS) as note_progress:
                 while True:
+                    note_progress(self._progress())
                     for agent in self.agents.values():
                         agent.raise_if_failed()
                     await asyncio.to_thread(self.sponsor.history.refresh)
@@ -151,7 +153,7 @@ class AuditedJob:
                         return found
                     await asyncio.sleep(3 * POLL_SECONDS)
         except TimeoutError:
-            raise AssertionError(f"{what} did not happen in {HUNG_SECONDS:.0f} s") from None
+            raise AssertionError(f"{what} did not happen, nor anything else for {HUNG_SECONDS:.0f} s") from None
 
     async def event(self, kind: type[E], /, **values: Any) -> E:
         return (await self.until(lambda: self.sponsor.history.find(kind, **values), kind.__name__))[0]
@@ -193,6 +195,11 @@ class AuditedJob:
         for name, agent in self.agents.items():  # pytest shows this only if the test failed
             lines = [f"{event['time']} {event['text']}" for event in agent.events if event["text"]]
             print(name, *lines[-60:], sep="\n  ")
+
+    def _progress(self) -> int:
+        """Return a number that grows with every event that a trainer or a validator reports."""
+        in_this_process = sum(len(agent.events) for agent in self.agents.values())
+        return in_this_process + self.world.logged_bytes()
 
     def _agent(self, name: str) -> Agent:
         return self.agents.setdefault(name, Agent(self.world.folder / name / "data"))

@@ -30,6 +30,7 @@ from hydra_node.devnet.chains import LocalChain
 from hydra_node.protocol.campaigns.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.paths import ROOT
+from tests.support.progress import stall_timeout
 
 HYDRA = 10**18
 PASSWORD = "a password of a test"
@@ -90,6 +91,10 @@ class World:
         self.validators.append(process)
         process.start()
         return process
+
+    def logged_bytes(self) -> int:
+        """Return the size of all events that the validator processes have reported."""
+        return sum(validator.log.stat().st_size for validator in self.validators)
 
     @contextlib.asynccontextmanager
     async def time_warp(self, *, contributors: int) -> AsyncIterator[None]:
@@ -181,10 +186,15 @@ class ValidatorProcess:
 async def eventually(
     probe: Callable[[], T], what: str, seconds: float = HUNG_SECONDS, monitor: ValidatorProcess | None = None
 ) -> T:
-    """Poll until `probe` returns a truthy value. Fail immediately if the process `monitor` exits."""
+    """Poll until `probe` returns a truthy value.
+
+    With a `monitor`, fail at once if that process exits, and count the `seconds` from any validator's last event.
+    """
     try:
-        async with asyncio.timeout(seconds):
+        async with stall_timeout(seconds) as note_progress:
             while not (found := await asyncio.to_thread(probe)):
+                if monitor is not None:
+                    note_progress(monitor.world.logged_bytes())
                 if monitor is not None and monitor.process is not None and monitor.process.poll() is not None:
                     raise WaitFailedError(f"{monitor.name} ended while waiting for {what}: {monitor.errors()}")
                 await asyncio.sleep(POLL_SECONDS)

@@ -1,7 +1,6 @@
 """Trainers and their committee finish a job under faults and attacks, and the simulator notices when they are wrong."""
 
 import dataclasses
-import os
 from collections.abc import Callable
 
 import pytest
@@ -13,12 +12,8 @@ from tests.simulators.allreduce.simulator import InvariantViolationError
 from tests.simulators.jobs import validator
 from tests.simulators.jobs.schedule import Attack, Betrayal, JobSchedule, Outage, timing_of
 from tests.simulators.jobs.simulator import simulate
-from tests.support.seeds import SEED
 
 FAST_SCHEDULES = 40
-SCHEDULES = int(os.environ.get("HYDRA_JOB_SCHEDULES", "5000"))
-BLOCK = 100
-FIRST = FAST_SCHEDULES + 100_000 * (SEED - 1)
 COMMITTEE = {"validator0": None, "validator1": None, "validator2": Betrayal.SIGNS_ANYTHING, "validator3": None}
 
 
@@ -31,17 +26,6 @@ def job_with(attack: Attack | None, steps: int = 8) -> JobSchedule:
 @pytest.mark.parametrize("seed", range(FAST_SCHEDULES))
 def test_invariants_hold_under_random_schedules(seed: int) -> None:
     simulate(JobSchedule.draw(seed))
-
-
-@pytest.mark.stress
-@pytest.mark.timeout(7200)  # it runs at the lowest priority, and may wait for the slow tests to end
-@pytest.mark.parametrize("block", range(SCHEDULES // BLOCK))
-def test_invariants_hold_under_many_schedules(block: int) -> None:
-    first = FIRST + BLOCK * block
-    for seed in range(first, first + BLOCK):
-        simulate(JobSchedule.draw(seed))
-    for seed in range(first, first + BLOCK // 10):
-        test_no_terms_and_no_cancellation_leave_a_committed_step_unpaid(seed)
 
 
 @pytest.mark.parametrize("seed", range(FAST_SCHEDULES // 4))

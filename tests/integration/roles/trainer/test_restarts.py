@@ -77,7 +77,6 @@ def folder_bytes(folder: Path) -> int:
     return total
 
 
-@pytest.mark.smoke
 async def test_a_minority_crashes_and_rejoins_without_a_restart(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         # In so long a segment, no step around the crash waits for a certificate.

@@ -55,7 +55,7 @@ def written(folder, plan):
     return load_program(digits_spec(**traced().write(folder, plan)._asdict()), folder.iterdir())
 
 
-@pytest.mark.smoke
+@pytest.mark.slow
 def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
     plans = []
     machine_bytes = 1e9

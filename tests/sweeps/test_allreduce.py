@@ -6,7 +6,7 @@ from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import run
 from tests.support.seeds import SEED
 
-pytestmark = [pytest.mark.stress, pytest.mark.usefixtures("infrequent_gc")]
+pytestmark = pytest.mark.usefixtures("infrequent_gc")
 PAID_SCHEDULES = 16_000
 UNPAID_SCHEDULES = 4_000
 BLOCK = 100

@@ -1,0 +1,51 @@
+"""`hydra-node`, with a gateway that divides its work in the same way however busy the machine is.
+
+A real gateway never waits. It gives no work to a browser that seems slow, and recomputes what is late, which exposes a
+lie by accident. A test that needs a lie to pass would then depend on the operating system's scheduler.
+"""
+
+import threading
+from typing import Any
+from unittest import mock
+
+from hydra_node.cli.main import main
+from hydra_node.web.gateway.pool import Browser, BrowserPool, _Wave
+from hydra_node.web.gateway.protocol import Answer
+from hydra_node.web.gateway.schedule import Pace
+
+
+class PatientPool(BrowserPool):
+    """Sends each browser its first assignments of a wave, waits for the answers, and computes the rest."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._changed = threading.Condition(self._lock)
+
+    def deliver(self, browser: Browser, answer: Answer) -> None:
+        with self._changed:
+            super().deliver(browser, answer)
+            self._changed.notify()
+
+    def disconnect(self, browser: Browser) -> None:
+        with self._changed:
+            super().disconnect(browser)
+            self._changed.notify()
+
+    def _hand_out(self, wave: _Wave) -> None:
+        # Whatever was measured, the gateway and its browsers count as equally fast.
+        self._own_pace = 1.0
+        for browser in wave.standings:
+            browser.pace = Pace.of_trial(1, 1.0, 1.0)
+        super()._hand_out(wave)
+        for standing in wave.standings.values():
+            standing.quota = 0
+
+    def _begin(self, wave: _Wave) -> None:
+        super()._begin(wave)
+        with self._changed:
+            self._changed.wait_for(lambda: not wave.outstanding)
+
+
+if __name__ == "__main__":
+    with mock.patch("hydra_node.web.gateway.compute.BrowserPool", PatientPool):
+        main()
