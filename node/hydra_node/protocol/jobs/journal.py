@@ -44,6 +44,7 @@ from hydra_node.ipfs.disk import atomic_write
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.protocol.jobs.head import Head
@@ -286,6 +287,8 @@ def serve_journal(
     host: Host, protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
     """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
+    # A validator admits anybody, so requests must occupy neither its event loop nor the threads that its jobs share.
+    serving = HandlerThreads("journal", host.node.subnet, threads=4, share=2)
 
     async def respond(peer: PeerId, message: Message) -> Message:
         try:
@@ -295,9 +298,10 @@ def serve_journal(
         if not admits(peer):
             raise MalformedFrameError("this journal is served only to the job's trainers and committee")
         if not request.name:
-            current = msgspec.structs.replace(status(), states=tuple(journal.states()[-8:]))
+            states = await serving.run(peer, journal.states)
+            current = msgspec.structs.replace(status(), states=tuple(states[-8:]))
             return Message(msgspec.msgpack.encode(current))
-        size, data = await asyncio.to_thread(_read_range, journal.folder, request)
+        size, data = await serving.run(peer, _read_range, journal.folder, request)
         await host.exchange.uploads.acquire(peer, len(data))
         return Message(msgspec.msgpack.encode(size), data)
 

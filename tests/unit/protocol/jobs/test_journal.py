@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import threading
 from collections.abc import AsyncIterator
 from pathlib import Path
 from unittest.mock import MagicMock
@@ -123,6 +124,19 @@ async def test_a_state_is_downloaded_despite_peers_that_lie(
         state = await sources.download_state(program, 8, digests[8], own)
     assert state is not None and state.digest() == digests[8]
     assert own.rebuild(program, 8, digests[8]) is not None
+
+
+async def test_a_stranger_cannot_make_the_event_loop_list_the_journal(tmp_path: Path, program: Program) -> None:
+    threads = []
+
+    class WatchedJournal(Journal):
+        def states(self) -> list[int]:
+            threads.append(threading.current_thread())
+            return super().states()
+
+    async with network(tmp_path, program, WatchedJournal(tmp_path / "journal")):
+        assert threads
+        assert threading.current_thread() not in threads
 
 
 async def test_only_journal_files_of_bounded_size_are_read(tmp_path: Path, program: Program) -> None:
