@@ -57,6 +57,11 @@ BENCHMARKS = (
     Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
+    Benchmark(
+        "poisoning",
+        "what a lying trainer can do to a model",
+        reads=(data.CENSUS, data.INTENTS, data.DIGIT_IMAGES, data.DIGIT_LABELS),
+    ),
     Benchmark("batch_sizing", "simulated step time under each batch policy"),
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),

@@ -172,7 +172,7 @@ class RoundWorkload:
 
 async def recorded(vector: Vector, options: Options, host: str, entry: str) -> None:
     async with rendezvous(host, entry) as (node, addresses):
-        roster = Roster(frozenset(address.peer_id for address in addresses))
+        roster = Roster(tuple(sorted(address.peer_id for address in addresses)))
         collective = Collective(node, node.identity, b"benchmark", RoundWorkload(vector), options, policy=roster)
         await collective.run(until_step=10**6, state_digest=state_digest(0))
 

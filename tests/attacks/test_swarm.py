@@ -4,6 +4,7 @@ The assertions cite docs/protocol.md#invariants by number.
 """
 
 import asyncio
+import contextlib
 import shutil
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,10 +19,11 @@ from hydra_node.chain.bindings.events import JobEnded, Restarted, Slashed
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.trainer.session import OMITTED_FRACTION, TrainingSession
+from hydra_validator.audit.lottery import Lottery
 from tests.attacks.accounts import close_accounts
 from tests.support.allreduce.byzantine_members import censor
 from tests.support.training.cheats import Cheat
-from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
+from tests.support.validator.audited_job import RATE, STAKE, AuditedJob, Seat, audited_job
 from tests.support.validator.coalition import coalition
 from tests.support.validator.validators import World, running_world
 
@@ -36,12 +38,22 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0, grace_seconds=900)
 
 
+@contextlib.contextmanager
+def with_ann_last(job: AuditedJob) -> Iterator[None]:
+    """Let the attackers win the lots, which is the worst case for the honest trainer."""
+    luck = [job.client(name).address for name in TRAINERS]
+    order = Lottery.order
+    with mock.patch.object(Lottery, "order", lambda *given: sorted(order(*given), key=luck.index)):
+        yield
+
+
 async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outcome: Outcome) -> None:
     terms: dict[str, Any] = {"min_trainers": 3, "steps": 4, "stall_seconds": STALL_SECONDS}
     async with audited_job(world, {"val": Seat()}, *TRAINERS, **terms) as job, coalition(job, "eve", "sybil"):
-        await job.train("ann")
-        accounts = await close_accounts(job, "eve", "sybil")
-    outcome("an idle majority joins first and claims to be training", **accounts.row())
+        with with_ann_last(job):
+            await job.train("ann")
+            accounts = await close_accounts(job, "eve", "sybil")
+    outcome("an idle majority wins the lots and claims to be training", **accounts.row())
     assert accounts.profit["ann"] == 48 * RATE and accounts.profit["eve"] == accounts.profit["sybil"] == 0
     turns = [restart.attempt.roster for restart in job.head.restarts if restart.attempt.opens_at > restart.step]
     assert turns[:3] == [[job.client(name).address] for name in TRAINERS]
@@ -107,15 +119,11 @@ class Censor(Cheat):
 
 async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, outcome: Outcome) -> None:
     async with audited_job(world, {"val": Seat()}, *TRAINERS, min_trainers=3, steps=40) as job:
-        # Members are ranked by their peer IDs, and the first one leads.
-        files = [world.folder / f"{index}.key" for index in range(3)]
-        ranked = sorted(files, key=lambda file: str(Identity.load_or_create(file).peer_id))
-        victim = str(Identity.load(ranked[-1]).peer_id)
-        for name, file in zip(TRAINERS, ranked, strict=True):
-            (world.folder / name / "data").mkdir()
-            file.rename(world.folder / name / "data" / "peer.key")
+        (world.folder / "ann" / "data").mkdir()
+        victim = str(Identity.load_or_create(world.folder / "ann" / "data" / "peer.key").peer_id)
         censors = (job.train(name, Censor(victim)) for name in ("eve", "sybil"))
-        with mock.patch.object(TrainingSession, "_observe", autospec=True, side_effect=TrainingSession._observe) as spy:
+        spying = mock.patch.object(TrainingSession, "_observe", autospec=True, side_effect=TrainingSession._observe)
+        with with_ann_last(job), spying as spy:
             await asyncio.gather(*censors, job.train("ann"))
             accounts = await close_accounts(job, "eve", "sybil")
     steps = [call.args[-1] for call in spy.call_args_list if call.args[-1].me == victim]

@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Literal
 
+from hydra_node.allreduce.tensor.vectors import CLIP_SLACK
+
 CodecName = Literal["fp32", "int8", "int4"]
 
 MAX_FIRST_VIEW = 64
@@ -21,7 +23,8 @@ class Options:
         min_timeout: Minimum seconds to wait for stragglers after the faster half has contributed.
         failure_timeout: Maximum seconds without a message before a peer is considered down.
         heartbeat_interval: Seconds between heartbeats.
-        clip_slack: Multiplier of the median-based clipping radius; 0 disables clipping.
+        clip_slack: How many times longer than the others a contribution may be; 0 disables clipping.
+        max_norm: The norm to which the workload clips a result, or 0. It bounds contributions too few to compare.
         history_bytes: Bytes of committed results retained for lagging members.
         max_members: Maximum size of a view.
         encrypted: If False on all members, large payloads are sent in plaintext. Disable only on a trusted network.
@@ -35,7 +38,8 @@ class Options:
     min_timeout: float = 2.0
     failure_timeout: float = 5.0
     heartbeat_interval: float = 0.5
-    clip_slack: float = 4.0
+    clip_slack: float = CLIP_SLACK
+    max_norm: float = 0.0
     history_bytes: int = 64 * 1024 * 1024
     max_members: int = 256
     encrypted: bool = True

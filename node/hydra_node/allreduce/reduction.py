@@ -36,8 +36,7 @@ class ReduceSpec:
 
     @classmethod
     def of(cls, record: StepRecord) -> "ReduceSpec":
-        weights = vectors.weights(record.samples, record.clip_factors)
-        return cls(record.contributors, record.contribution_digests, weights, record.size)
+        return cls(record.contributors, record.contribution_digests, record.weights, record.size)
 
     @property
     def id(self) -> bytes:
@@ -160,7 +159,7 @@ class Reduction:
         self.reported = tuple(self.shards)
 
     def predict_spec(self) -> ReduceSpec | None:
-        """Predict the spec if nobody is late, rejected or clipped, so that summing can start before the proposal.
+        """Predict the spec if nobody is late or rejected, so that summing can start before the proposal.
 
         Return None if the prediction is known to fail.
         """
@@ -171,7 +170,12 @@ class Reduction:
         sizes = {received.size for received in held}
         if len(sizes) != 1 or any(received.fault for received in held):
             return None
-        weights = vectors.weights([received.samples for received in held], (1.0,) * len(held))
+        options = self._context.options
+        samples = [received.samples for received in held]
+        norms = [received.norm for received in held]
+        if not all(0 <= norm < math.inf for norm in norms):
+            return None
+        weights = vectors.weights(samples, vectors.clip_factors(norms, samples, options.clip_slack, options.max_norm))
         return ReduceSpec(senders, tuple(received.digest for received in held), weights, *sizes)
 
     def begin_sum(self, spec: ReduceSpec) -> Sum | None:
@@ -204,7 +208,7 @@ class Reduction:
         self.record = record
         self.deadlines.note_proposal(now)
         self.spec_id = ReduceSpec.of(record).id
-        self.parts = {owner: part for owner, part in self.parts.items() if part.spec_id == self.spec_id}
+        self.parts = {owner: part for owner, part in self.parts.items() if self._fits_proposal(owner, part)}
         if self.own_sum_id != self.spec_id:
             self.own_sum_id = None
 
@@ -212,11 +216,17 @@ class Reduction:
         """Store an owner's sum; return False if it is a duplicate or conflicts with the proposal."""
         held = self.parts.get(owner)
         is_redundant = held is not None and held.spec_id in {part.spec_id, self.spec_id}
-        contradicts_proposal = self.record is not None and part.spec_id != self.spec_id
-        if is_redundant or contradicts_proposal:
+        if is_redundant or not self._fits_proposal(owner, part):
             return False
         self.parts[owner] = part
         return True
+
+    def _fits_proposal(self, owner: str, part: SignedSum) -> bool:
+        """Return whether a part could be the proposed sum. If not, it stays missing, and its owner loses the shard."""
+        if self.record is None:
+            return True
+        limits = dict(zip(self.record.shards, self.record.shard_limits, strict=False))
+        return part.spec_id == self.spec_id and part.total.norm <= limits.get(owner, math.inf)
 
     def receive_part(self, part: Part) -> None:
         """Store a part if its owner has signed it, whichever member has relayed it."""
@@ -452,7 +462,7 @@ def sign_contribution(
         size=len(vector),
         chunks=vector.digests,
         state=done.state_digest,
-        norm=math.sqrt(sum(vector.norms)),
+        norm=vector.norm,
         attachment=work.attachment,
     )
     commitment = msgspec.structs.replace(unsigned, signature=context.keys.sign(unsigned.message()))

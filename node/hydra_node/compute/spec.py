@@ -1,12 +1,14 @@
 """The training spec: a validated job description with a canonical encoding and hash."""
 
 import hashlib
+import math
 from typing import Annotated, Literal
 
 from msgspec import Meta, ValidationError
 
 from hydra_node.allreduce.options import HOME_LINK_SPEED, CodecName
 from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
+from hydra_node.allreduce.tensor.vectors import CLIP_SLACK
 from hydra_node.errors import HydraError
 from hydra_node.system.schema import Document, Printable
 
@@ -116,7 +118,7 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
         max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
             so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
             gradient, and the pseudo-gradient is limited to what the inner steps can add up to.
-        clip: Maximum contribution norm as a multiple of the median, adjusted for local batch size; 0 disables clipping.
+        clip: How many times longer than the others a contribution may be (see `vectors.clip_factors`); 0 disables it.
         browsers: Whether the job is planned for browsers. Gateways take no other jobs.
     """
 
@@ -141,13 +143,25 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
     validation_split: Fraction = 0.0
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
-    clip: Annotated[float, Meta(ge=0.0, le=1e6)] = 4.0
+    clip: Annotated[float, Meta(ge=0.0, le=1e6)] = CLIP_SLACK
     browsers: bool = False
 
     @property
     def inner_steps(self) -> int:
         """The optimizer steps that a trainer takes for one contribution."""
         return self.local.steps if self.local else 1
+
+    @property
+    def max_result_norm(self) -> float:
+        """The L2 norm to which a step's result is clipped, or 0. With DiLoCo, it is how far inner steps can move."""
+        if self.local is None or not self.max_grad_norm:
+            return self.max_grad_norm
+        settings = self.optimizer
+        if isinstance(settings, SgdSpec):
+            inner_distance = settings.lr * self.max_grad_norm / (1 - settings.momentum)
+        else:
+            inner_distance = settings.lr * math.sqrt(self.parameters)
+        return self.local.steps * inner_distance
 
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical encoding, stored on chain as `specHash`."""

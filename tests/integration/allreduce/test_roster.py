@@ -47,7 +47,7 @@ class Attaching(Counting):
 
 async def test_a_peer_without_a_state_joins_and_signs_for_the_true_one() -> None:
     first, second = Identity.generate(), Identity.generate()
-    roster = Roster(frozenset({first.peer_id}), FIRST_STEP)
+    roster = Roster((first.peer_id,), FIRST_STEP)
     founder, joiner = Attaching(FIRST_STEP), Attaching(0)
     is_paused = asyncio.Event()
 
@@ -77,4 +77,4 @@ async def test_a_founder_must_know_the_digest_of_its_state() -> None:
     identity = Identity.generate()
     async with PeerNode.start(identity, "127.0.0.1") as node:
         with pytest.raises(CollectiveError, match="the initial state has"):
-            await Collective(node, identity, b"job", Counting(), policy=Roster(frozenset({identity.peer_id}))).run(1)
+            await Collective(node, identity, b"job", Counting(), policy=Roster((identity.peer_id,))).run(1)

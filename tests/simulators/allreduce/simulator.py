@@ -110,7 +110,7 @@ class Simulator:
         self._disks: dict[str, bytes] = {}
         self._crashes = {self._name(crash.peer): crash for crash in schedule.crashes}
         self._names = [self._name(index) for index in range(schedule.peers + schedule.late)]
-        self.policy = Roster(frozenset(self._names[: schedule.peers])) if schedule.has_roster else TRUSTED_PEERS
+        self.policy = Roster(tuple(self._names[: schedule.peers])) if schedule.has_roster else TRUSTED_PEERS
         self._invariants = InvariantChecker(schedule, self.policy, self._codec, self._fail)
         for index in range(schedule.peers):
             self._start(index)

@@ -60,7 +60,7 @@ def is_signed_for(state: State, entry: Entry) -> bool:
         validly_signed(record, VERIFIER.verify) == set(record.contributors)
         and not unsigned_shards(record, chunks, VERIFIER.verify)
         and record.has_assigned_samples()
-        and record.is_clipped_correctly(CLIP_SLACK)
+        and record.is_clipped_correctly(CLIP_SLACK, max_norm=0)
     )
 
 

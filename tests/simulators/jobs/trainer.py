@@ -120,7 +120,7 @@ class Trainer(Node):
                 OPTIONS,
                 is_banned=self._is_banned,
                 until=self.world.schedule.terms.steps,
-                policy=Roster(frozenset(head.roster), head.first_step),
+                policy=Roster(head.roster, head.first_step),
                 may_start=self._may_start,
                 constraints=BatchConstraints(SIZE, head.step) if state is not None else None,
                 state_digest=state.digest if state is not None else b"",

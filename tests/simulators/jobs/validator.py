@@ -131,7 +131,7 @@ class Validator(Node):
         head, last = self._followed, self._last
         proof = stored.views[:1] if last is None else (*last.views, last.entry)
         known_views = 1 if last is None else len(last.views)
-        roster = Roster(frozenset(head.roster), head.first_step)
+        roster = Roster(head.roster, head.first_step)
         try:
             log = Log.from_proof(swarm_id(head.attempt), VERIFIER, 0, proof, roster)
             for entry in (*stored.views[known_views:], stored.entry):

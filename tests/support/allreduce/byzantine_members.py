@@ -18,12 +18,12 @@ from hydra_node.allreduce.tensor.codec import Piece, measure
 
 
 def false_sum(first: int) -> type[Member]:
-    """Double the sums of the member's own shards, which every codec can represent."""
+    """Halve the sums of the member's own shards, which every codec can represent and only a replay can tell."""
 
     class FalseSum(Slot):
         def summed(self, work: Sum, total: Piece) -> None:
             if self.log.step >= first:
-                total = measure(total.values * np.float32(2), work.position.size, norms=False)
+                total = measure(total.values / np.float32(2), work.position.size)
             super().summed(work, total)
 
     return _member(slot=FalseSum)

@@ -68,7 +68,7 @@ class HostileView:
                 SWARM,
                 IdentityKeys(MEMBERS[2]),
                 Options(),
-                policy=Roster(frozenset(PEERS)),
+                policy=Roster(PEERS),
                 constraints=self.workload.constraints,
                 state_digest=start.digest(),
             )

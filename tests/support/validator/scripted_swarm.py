@@ -144,9 +144,10 @@ class Swarm:
         self.peers = tuple(self.keys)
         self.model = model or FlatModel.of(job)
         self.state = state or TrainState.initial(job)
-        self.roster = Roster(frozenset(roster or self.peers), self.state.step)
+        self.roster = Roster(tuple(roster or self.peers), self.state.step)
         self.cheats: dict[str, Adversary] = {}
-        members = (*self.peers, *sorted(self.roster.members.difference(self.peers)))
+        first = self.roster.members.index(self.peers[0])
+        members = (*self.roster.members[first:], *self.roster.members[:first])
         self._view = View(1, members, (1,) * len(members))
         self._last: Record = record.genesis(swarm, members, self._view.incarnations, 0, self.state.step)
         self.views = [self.voted(self._last)]
@@ -168,6 +169,7 @@ class Swarm:
         batches: Mapping[str, int] | None = None,
         omitted: Collection[str] = (),
         false_sums: Collection[str] = (),
+        sum_factor: float = 0.5,
         **changes: Any,
     ) -> Step:
         """Commit and apply the next step.
@@ -176,11 +178,11 @@ class Swarm:
             lies: How members change their contribution before they sign it.
             batches: Each member's number of samples; by default, equal ones.
             omitted: Members that are assigned samples, but whose contributions are left out.
-            false_sums: Owners that double the sum of their shard.
+            false_sums: Owners that multiply the sum of their shard by `sum_factor`.
             changes: Fields of the record that the leader sets before the owners sum and sign.
         """
         job, before = self.program.spec, copy.deepcopy(self.state)
-        present = tuple(peer for peer in self._view.members if peer in self.keys)
+        present = tuple(peer for peer in self.keys if peer in self._view.members)
         ranges = before.sampler_state.plan(batches or dict.fromkeys(present, job.global_batch // len(present)))
         claims = {peer: self._claim(peer, ranges[peer]) for peer in ranges if peer not in omitted}
         for peer, lie in (lies or {}).items():
@@ -192,7 +194,7 @@ class Swarm:
         vectors.sum_into(result, [claim.vector for claim in claims.values()], weights)
         result = quantize(result, CODECS[job.codec], rounding_key(before.step))
         for owner in false_sums:
-            result[slice(*proposal.shards[owner])] *= np.float32(2)
+            result[slice(*proposal.shards[owner])] *= np.float32(sum_factor)
         messages = sum_messages(proposal, measure(result, len(result)).digests)
         signatures = tuple(self.keys[owner].sign(message) for owner, message in messages.items())
         self._last = structs.replace(proposal, result_digest=vectors.vector_digest(result), sum_signatures=signatures)
@@ -242,7 +244,7 @@ class Swarm:
             contributors=tuple(claims),
             samples=counts,
             norms=norms,
-            clip_factors=vectors.clip_factors(norms, counts, self.program.spec.clip),
+            clip_factors=vectors.clip_factors(norms, counts, self.program.spec.clip, self.program.spec.max_result_norm),
             contribution_digests=tuple(vectors.vector_digest(claim.vector) for claim in claims.values()),
             contribution_signatures=tuple(self._sign(peer, ranges[peer], claim) for peer, claim in claims.items()),
             attachments=tuple(claim.attachment for claim in claims.values()),

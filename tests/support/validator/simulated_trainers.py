@@ -118,7 +118,7 @@ class VirtualSwarm:
         self._exit = ExitStack()
         self._loop = self._exit.enter_context(asyncio.Runner())
         spec, state = program.spec, state or TrainState.initial(program)
-        self.roster = Roster(frozenset(str(key.peer_id) for key in keys), state.step)
+        self.roster = Roster(tuple(str(key.peer_id) for key in keys), state.step)
         for key in keys:
             peer = str(key.peer_id)
             adversary = cheats.get(peer)
@@ -134,7 +134,7 @@ class VirtualSwarm:
                     1,
                     SWARM,
                     SharedKeys(key),
-                    Options(clip_slack=spec.clip, codec=spec.codec),
+                    Options(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec),
                     until=spec.steps,
                     policy=self.roster,
                     constraints=workload.constraints,

@@ -39,7 +39,7 @@ class Validated(Simulator):
         record = self.records[committed.step] = committed.record
         assert record.state_digest == machine.digest() or not machine.member.replica.is_member
         assert records.validly_signed(record, FakeKeys("").verify) == set(record.contributors)
-        assert record.has_assigned_samples() and record.is_clipped_correctly(PAID.clip_slack)
+        assert record.has_assigned_samples() and record.is_clipped_correctly(PAID.clip_slack, PAID.max_norm)
         return super()._apply(machine, committed)
 
 

@@ -36,16 +36,18 @@ class Trainers:
     """What a member sees of the trainers, by wallet.
 
     Attributes:
-        active: Those that may work, in the order in which they joined, each with the attempt during which it did.
+        active: Those that may work, in the order of their lots, each with the attempt during which it joined.
         online: Those that would take part in a new attempt.
         has_swarm: Whether any claims to be training in the current attempt, or to hold steps that are not checked yet.
         barred: Those that are already expelled or slashed.
+        is_drawing: Whether lots are still to be drawn for the first attempt.
     """
 
     active: Mapping[str, int]
     online: frozenset[str] = frozenset()
     has_swarm: bool = False
     barred: frozenset[str] = frozenset()
+    is_drawing: bool = False
 
 
 class Certifier:
@@ -219,7 +221,8 @@ class Certifier:
             return False
         if not self.head.attempt:
             everyone_is_here = self.trainers.online.issuperset(self.trainers.active)
-            return everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
+            has_gathered = everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
+            return has_gathered and not self.trainers.is_drawing
         if self.culprits:
             return True
         if self.is_checking or self.is_closing or self._is_behind:
@@ -254,7 +257,7 @@ def choose_roster(
 
     Args:
         head: The job's head.
-        candidates: The online trainers in the order in which they joined, each with the attempt during which it did.
+        candidates: The online trainers in the order of their lots, each with the attempt during which it joined.
         culprits: Those whom this restart expels. An attempt that ends in a conviction has not failed.
         segment_steps: The job's steps per segment.
 

@@ -8,9 +8,11 @@ from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.errors import CollectiveError
+from hydra_node.allreduce.tensor import bounds
 from hydra_node.allreduce.tensor.vectors import from_bytes
 from hydra_node.compute.data.sampler_state import SamplerState
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.optim.optimizers import norm
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.replay import Offence, false_sample_counts, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
@@ -93,6 +95,10 @@ class Follower:
         if culprits:
             return RefutedStep(step, culprits)
 
+        # Somebody has lied, but only a replay could tell an owner's false sum from a contributor's false norm.
+        if not norm(result) < bounds.audit_limit(record.norms, record.weights, record.codec):
+            raise InvalidStepError(f"the result of step {record.step} is longer than its contributions allow")
+
         keep(step, self.state)
         self.state.apply(result, sampler)
         self.views += new_views
@@ -123,7 +129,7 @@ class Follower:
     def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
         """Refuse steps that would use up the job without training it, even if every signer is truthful."""
         spec = self._spec
-        if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip):
+        if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip, spec.max_result_norm):
             raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")
         trained = sum(sampler.credited.values())
         if 2 * trained < (record.step + 1 - 2 * EMPTY_STEPS) * spec.global_batch:

@@ -36,6 +36,7 @@ from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier, Checked, Trainers
+from hydra_validator.audit.lottery import Lottery
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
@@ -168,6 +169,7 @@ class CommitteeMember:
         self._missed = MissedSteps(bench, self._backlog, self._replayer, head_of(self._history, self._job_id))
         self._mover = HeadMover(bench, self._certifier)
         self._enrollment = Enrollment()
+        self._lottery = Lottery()
         self._position: _Position | None = None
 
     @property
@@ -191,6 +193,7 @@ class CommitteeMember:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._sources.watch(self._peers))
                 group.create_task(self._keep_observing())
+                group.create_task(self._draw_lots())
                 group.create_task(self._follow())
                 group.create_task(self._move_head())
                 group.create_task(self._replayer.run())
@@ -391,6 +394,15 @@ class CommitteeMember:
             if self._watch.now < job_state(self._history, self._job_id).work_end:
                 await self._mover.propose_if_due()
 
+    async def _draw_lots(self) -> None:
+        while True:
+            try:
+                await self._lottery.draw(self._enrollment, self._watch.seed_after)
+            except HydraError as error:
+                self._report(Notice(f"could not draw a trainer's lot: {error}", Topic.INPUT_MISSING))
+                await self._watch.until_time(self._watch.now + RETRY_SECONDS)
+            await self._watch.next_update()
+
     async def _keep_observing(self) -> None:
         """Keep the certifier's view current, even while a transaction of `_move_head` is pending."""
         while True:
@@ -410,11 +422,13 @@ class CommitteeMember:
         statuses = {wallet: online[peer] for peer, wallet in active.items() if peer in online}
         current = [status for status in statuses.values() if status.attempt == self._certifier.head.attempt]
         checked = self._status().steps
+        closes_at = job_state(self._history, self._job_id).started_at + self._certifier.timing.application_seconds
         return Trainers(
-            active={wallet: self._enrollment.joined_in[wallet] for wallet in active.values()},
+            active={wallet: self._enrollment.joined_in[wallet] for wallet in self._lottery.order(self._enrollment)},
             online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not Activity.SERVING),
             has_swarm=any(each.activity is Activity.TRAINING or each.steps > checked for each in current),
             barred=self._enrollment.barred,
+            is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),
         )
 
     def _peers(self) -> frozenset[str]:

@@ -33,6 +33,16 @@ class Timing:
         return closing_seconds(self.duration, self.window) / 2
 
     @property
+    def application_seconds(self) -> float:
+        """How long after a job's start trainers may join for its first roster.
+
+        An honest trainer downloads and checks the model first. One that skips this must not have the lots to itself.
+        """
+        model_bytes = self.spec.frozen_bytes + 4 * self.spec.parameters
+        needed = self.clock.application_seconds + model_bytes / self.clock.link_speed
+        return min(needed, self.duration / 10) if self.clock.application_seconds else 0.0
+
+    @property
     def patience(self) -> float:
         """The most seconds to wait for other members to propose a move."""
         return min(self.stall_seconds() / 6, self.longest_delay / 4)

@@ -42,7 +42,7 @@ from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, V
 from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
-from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.vectors import NORM_SLACK
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 
@@ -409,7 +409,9 @@ class Proposer:
         remaining = [peer for peer in view.members if peer not in removed and peer not in joining]
         # Those who join go last: a leader that keeps crashing does not return as the leader, and a full view turns away
         # newcomers instead of members.
-        members = (*remaining, *sorted(joining))[: context.options.max_members]
+        # In the order of their IDs, a chosen key would be the first of them to inherit the lead.
+        newcomers = sorted(joining, key=lambda peer: blake3(self.slot.log.head + peer.encode()).digest())
+        members = (*remaining, *newcomers)[: context.options.max_members]
         incarnations = tuple(joining[peer] if peer in joining else view.incarnation(peer) or 0 for peer in members)
         if not members or (members, incarnations) == (view.members, view.incarnations):
             return None
@@ -601,7 +603,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
     signed = list(arrived.values())
     samples = tuple(received.samples for received in signed)
     norms = tuple(received.norm for received in signed)
-    return StepRecord(
+    record = StepRecord(
         swarm=context.swarm,
         height=log.height,
         view=log.view.number,
@@ -615,7 +617,7 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
         contributors=tuple(arrived),
         samples=samples,
         norms=norms,
-        clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack),
+        clip_factors=vectors.clip_factors(norms, samples, context.options.clip_slack, context.options.max_norm),
         contribution_digests=tuple(received.digest for received in signed),
         contribution_signatures=tuple(received.signature for received in signed),
         attachments=tuple(received.attachment for received in signed),
@@ -625,6 +627,15 @@ def build_record(context: Context, current: Reduction, log: Log) -> StepRecord |
         state_digest=state,
         previous_digest=log.head,
     )
+    limits = tuple(_shard_limit(record, current.reports[owner]) for owner in record.shards)
+    return msgspec.structs.replace(record, shard_limits=limits)
+
+
+def _shard_limit(record: StepRecord, report: Report) -> float:
+    """Hold an owner to the norms that it has reported. A limit on the whole result would not tell who exceeded it."""
+    squared_norms = {receipt.peer: receipt.squared_norm for receipt in report.received}
+    norms = [math.sqrt(squared_norms[peer]) for peer in record.contributors]
+    return bounds.shard_limit(norms, record.weights, record.codec)
 
 
 def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes, size: int) -> str:

@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, View, ViewRecord, validly_signed
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
-from hydra_node.allreduce.tensor import vectors
+from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece, unmeasured
 from hydra_node.allreduce.tensor.vectors import Vector
 
@@ -304,6 +304,9 @@ class Slot:
         # Unrequested results would fill the memory. The digest covers the result, so any member may supply it.
         if digest != self.wanted or len(result) != record.size:
             return
+        records.check_well_formed(record)
+        if not _is_bounded(record, result.norm):
+            return
         intact = vectors.combine(record.size, result.digests) == record.result_digest
         if intact and not unsigned_shards(record, result.digests, self.context.keys.verify):
             self.staged[digest] = (record, result.values)
@@ -404,6 +407,10 @@ class Slot:
         if result is None:
             return
         record, vector = result
+        if not _is_bounded(record, math.hypot(*(current.parts[owner].total.norm for owner in record.shards))):
+            # Every part is within the limit that the leader has set for it, so those limits were false.
+            self._distrust(self.view.leader, "its result is longer than its contributions allow")
+            return
         self.staged[records.digest(record)] = (record, vector)
         if self.proposal is not None and self.proposal.attempt == current.plan.attempt:
             self.proposal = ProposedRecord(self.proposal.attempt, record)  # votes name the completed record
@@ -557,7 +564,13 @@ def _is_faithful(context: Context, record: StepRecord, attempt: int) -> bool:
         return False
     # Samples decide pay, and clip factors decide influence. Without these checks the leader could falsify both.
     signers = validly_signed(record, context.keys.verify, allow_unknown_state=context.policy.accepts_unknown_state())
-    return len(signers) == len(record.contributors) and record.is_clipped_correctly(context.options.clip_slack)
+    is_clipped = record.is_clipped_correctly(context.options.clip_slack, context.options.max_norm)
+    return len(signers) == len(record.contributors) and is_clipped
+
+
+def _is_bounded(record: StepRecord, norm: float) -> bool:
+    """Return whether the contributions in a well-formed record could add up to a result with this L2 norm."""
+    return norm < bounds.vote_limit(record.norms, record.weights, record.codec)
 
 
 def _state_differs(context: Context, record: StepRecord) -> bool:

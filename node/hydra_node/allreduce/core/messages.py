@@ -380,7 +380,7 @@ def decode(body: bytes, payload: bytes | bytearray | memoryview, codec: Codec) -
     if isinstance(message, VectorMessage):
         values = np.empty(count_packed(len(payload), message.start, message.size, codec), vectors.DTYPE)
         fill = make_unpacker(io.BytesIO(payload).readinto, codec)
-        measured = measure(values, message.size, fill, norms=isinstance(message, Shard))
+        measured = measure(values, message.size, fill)
         return replace(message, payload=measured)
     if isinstance(message, BytesMessage):
         return replace(message, payload=(memoryview(payload),))

@@ -4,7 +4,7 @@ The machines of one user, `TrustedPeers`, have nobody to turn to, so they would 
 The trainers of a paid job, a `Roster`, may cheat. They would rather stall, because the committee then restarts the job.
 """
 
-from collections.abc import Collection, Set
+from collections.abc import Sequence, Set
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -21,7 +21,7 @@ class MembershipPolicy(Protocol):
     def lets_anyone_found(self) -> bool:
         """Return whether any peer that is discovered, however late, may be a founder of this or a rival swarm."""
 
-    def accepts_founders(self, members: Collection[str]) -> bool:
+    def accepts_founders(self, members: Sequence[str]) -> bool:
         """Return whether a first view may consist of `members`."""
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:
@@ -32,6 +32,9 @@ class MembershipPolicy(Protocol):
 
         `turn` counts the timeouts since enough peers were first present.
         """
+
+    def may_propose_genesis(self, proposer: str, present: Set[str], turn: int) -> bool:
+        """Return whether to sign a first view that `proposer` leads. The rest is as for `choose_founders`."""
 
     def founds_by_majority(self) -> bool:
         """Return whether the signatures of a majority commit the first view. Otherwise all its members must sign."""
@@ -70,7 +73,7 @@ class TrustedPeers:
     def lets_anyone_found(self) -> bool:
         return True
 
-    def accepts_founders(self, members: Collection[str]) -> bool:
+    def accepts_founders(self, members: Sequence[str]) -> bool:
         return True
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:
@@ -79,6 +82,9 @@ class TrustedPeers:
     def choose_founders(self, present: Set[str], min_members: int, turn: int) -> tuple[str, ...]:
         # Peers that see each other choose the same proposer without a word. The rest join afterwards.
         return tuple(sorted(present)[: max(1, min_members)])
+
+    def may_propose_genesis(self, proposer: str, present: Set[str], turn: int) -> bool:
+        return True
 
     def founds_by_majority(self) -> bool:
         # Proposers may choose different members, and majorities of different views need not overlap.
@@ -115,27 +121,44 @@ class Roster:
 
     That authority checks every step, and starts a swarm with another ID when this one fails. A step that it refuses
     stalls the job and convicts nobody, so members vote only for steps that would pass the check.
+
+    It also draws the order of `members` by lot. The first leads, and the others succeed it in that order.
     """
 
-    members: frozenset[str]
+    members: tuple[str, ...]
     first_step: int = 0
 
     def lets_anyone_found(self) -> bool:
         return False
 
-    def accepts_founders(self, members: Collection[str]) -> bool:
-        return self.members == frozenset(members)
+    def accepts_founders(self, members: Sequence[str]) -> bool:
+        return members[0] in self.members and tuple(members) == self._led_by(members[0])
 
     def are_enough_to_found(self, present: Set[str], min_members: int) -> bool:
-        return 2 * len(self.members & present) > len(self.members)
+        return 2 * len(present & set(self.members)) > len(self.members)
 
     def choose_founders(self, present: Set[str], min_members: int, turn: int) -> tuple[str, ...]:
         # A member that is absent from the genesis must join again, so a slow starter is given one turn to appear.
-        if turn == 0 and not self.members <= present:
+        if turn == 0 and not set(self.members) <= present:
             return ()
         # They take turns, or the first of them could block the job by never proposing.
-        members = sorted(self.members)
-        first = turn % len(members)
+        proposers = self._proposers(present, turn)
+        return self._led_by(proposers[max(0, turn - 1) % len(proposers)])
+
+    def may_propose_genesis(self, proposer: str, present: Set[str], turn: int) -> bool:
+        # Otherwise the lead would go to whoever proposes first.
+        return proposer in self._proposers(present, turn)
+
+    def _proposers(self, present: Set[str], turn: int) -> list[str]:
+        """Return those whose turn has come. The first member has two, since anybody can waste one by being absent."""
+        if turn == 0:
+            return list(self.members)[:1]
+        return [peer for peer in self.members if peer in present][:turn]
+
+    def _led_by(self, leader: str) -> tuple[str, ...]:
+        """Return the members in their order of succession. Those who have missed their turn go last."""
+        members = list(self.members)
+        first = members.index(leader)
         return (*members[first:], *members[:first])
 
     def founds_by_majority(self) -> bool:

@@ -11,7 +11,8 @@ from typing import Annotated
 import msgspec
 
 from hydra_node.allreduce.errors import InvalidRecordError
-from hydra_node.allreduce.tensor.vectors import MAX_SIZE, clip_factors, combine, shards
+from hydra_node.allreduce.tensor.codec import CODECS
+from hydra_node.allreduce.tensor.vectors import MAX_SIZE, clip_factors, combine, shards, weights
 
 Range = tuple[int, int]
 Ranges = tuple[Range, ...]
@@ -73,9 +74,10 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     `contributors` is in summation order, as are `samples`, `clip_factors`, `contribution_digests`, `attachments` and
     `contribution_signatures` (see `Commitment`). `ranges` also covers members that did not contribute, and `rejected`
     gives the reason for each rejection. `state_digest` identifies the state before the step (empty if unknown).
-    `norms` holds the signed L2 norm of each contribution, from which the clip factors follow; if empty, all are zero.
+    `norms` holds the signed L2 norm of each contribution, from which the clip factors follow.
     `shares` holds the relative size of each owner's shard; if empty, all are equal. `sum_signatures` holds the
-    owners' signatures of the result's `shards`, in order (see `reduction.unsigned_shards`).
+    owners' signatures of the result's `shards`, in order (see `reduction.unsigned_shards`). `shard_limits` holds
+    the largest L2 norm of each of those shards; if empty, only the whole result is bounded (see `tensor.bounds`).
     """
 
     swarm: bytes
@@ -102,6 +104,12 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
     shares: tuple[int, ...] = ()
     sum_signatures: tuple[bytes, ...] = ()
     attachments: tuple[bytes, ...] = ()
+    shard_limits: tuple[float, ...] = ()
+
+    @property
+    def weights(self) -> tuple[float, ...]:
+        """The weight of each contribution in the result."""
+        return weights(self.samples, self.clip_factors)
 
     @property
     def shards(self) -> Mapping[str, Range]:
@@ -115,15 +123,15 @@ class StepRecord(msgspec.Struct, frozen=True, tag="step", kw_only=True):
 
     def norm_of(self, peer: str) -> float:
         """Return the norm that a contributor declared."""
-        return self.norms[self.contributors.index(peer)] if self.norms else 0.0
+        return self.norms[self.contributors.index(peer)]
 
     def has_assigned_samples(self) -> bool:
         """Return whether each contributor counts exactly the samples that it was assigned."""
         return self.samples == tuple(count_samples(self.ranges.get(peer, ())) for peer in self.contributors)
 
-    def is_clipped_correctly(self, slack: float) -> bool:
+    def is_clipped_correctly(self, slack: float, max_norm: float) -> bool:
         """Return whether the clip factors follow from the norms, so that the leader did not choose them."""
-        return self.clip_factors == clip_factors(self.norms or (0.0,) * len(self.samples), self.samples, slack)
+        return self.clip_factors == clip_factors(self.norms, self.samples, slack, max_norm)
 
 
 class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
@@ -227,8 +235,10 @@ def _check_step(record: StepRecord) -> None:
         raise InvalidRecordError(f"invalid vector size {record.size} in step record", expected=f"at most {MAX_SIZE}")
     if any(samples < 0 for samples in record.samples) or any(not 0 <= clip <= 1 for clip in record.clip_factors):
         raise InvalidRecordError("step record has a negative sample count or a clip factor outside [0, 1]")
-    if len(record.norms) not in {0, count} or not all(0 <= norm < math.inf for norm in record.norms):
+    if len(record.norms) != count or not all(0 <= norm < math.inf for norm in record.norms):
         raise InvalidRecordError("a step record needs a finite norm for each contributor")
+    if record.codec not in CODECS:
+        raise InvalidRecordError("a step record names an unknown codec", expected=", ".join(CODECS))
 
 
 class Commitment(msgspec.Struct, frozen=True, array_like=True):

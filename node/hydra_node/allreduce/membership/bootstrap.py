@@ -1,4 +1,4 @@
-"""Swarm bootstrap: the lowest peer ID proposes the genesis view, and all of its members sign it.
+"""Swarm bootstrap: one peer proposes the genesis view, and all of its members sign it.
 
 A peer signs for one proposer at a time, until that proposer times out. Two sides of a partition may each form a swarm;
 when they reconnect, the one without commits yields. If `min_members` is at least two thirds of all eligible peers, at
@@ -7,7 +7,7 @@ most one of two genesis views can have a quorum, because too many members of the
 Nobody proposes before it has looked up the other peers and heard from each. Peers announce themselves before that
 lookup, so of any two, at least one waits for the other. A peer that knows of a swarm answers with its genesis entry.
 
-A roster fixes the members, and one that defects must not block the rest: they take turns to propose, and a majority of
+A roster fixes the members and their order. Lest one block the rest, they take turns to propose, and a majority of
 signatures suffices after a timeout. A restarted member could then help to found a second swarm beside the first. So it
 also waits for those answers before it signs, and never signs if it lacks the state at the roster's first step.
 """
@@ -72,7 +72,9 @@ class Bootstrap:
     def on_peer_down(self, peer: str) -> None:
         self._last_seen.pop(peer, None)
         self._awaited.pop(peer, None)
-        if self._proposed is not None and peer in self._proposed.next.members:
+        # A roster's proposal stands, or a member could reconnect again and again until its own turn came.
+        needs_all = not self._policy.founds_by_majority()
+        if needs_all and self._proposed is not None and peer in self._proposed.next.members:
             self._proposed = None
         if self._signed_for == peer:
             self._signed_for = None
@@ -90,6 +92,8 @@ class Bootstrap:
         if not is_genesis(record, self._context.swarm, self._policy):
             return
         if self._policy.founds_by_majority() and not self._may_found(now):
+            return
+        if not self._policy.may_propose_genesis(sender, {self._me, sender, *self._last_seen}, self._turn(now)):
             return
         self._context.send((sender,), GenesisVote(digest=records.digest(record), signature=self._sign(record, now)))
 
@@ -161,8 +165,12 @@ class Bootstrap:
             return ()
         if self._quorum_since is None:
             self._quorum_since = now
-        turn = int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
-        return self._policy.choose_founders(present, self._options.min_members, turn)
+        return self._policy.choose_founders(present, self._options.min_members, self._turn(now))
+
+    def _turn(self, now: float) -> int:
+        if self._quorum_since is None:
+            return 0
+        return int((now - self._quorum_since) / (TURN_TIMEOUTS * self._options.failure_timeout))
 
     def _signed_for_other(self, proposer: str, now: float) -> bool:
         return self._signed_for not in {None, proposer} and now < self._signed_at + self._options.failure_timeout

@@ -137,7 +137,7 @@ def reduce_shard(work: Sum, out: Vector, codec: Codec) -> Piece:
         vectors.sum_into(chunk, parts, work.weights)
         codec.round(chunk, (rounding_key(work.step), work.position.start + at))
 
-    return measure(out, work.position.size, fill, norms=False)
+    return measure(out, work.position.size, fill)
 
 
 # The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
@@ -433,8 +433,7 @@ class Collective:
                 values = self._results.take(position, length)
             else:
                 values = self._results.buffers.take(length)
-            norms = isinstance(message, msg.Shard)
-            measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec), norms=norms)
+            measured = measure(values, message.size, make_unpacker(payload.read_into, self._codec))
             message = msgspec.structs.replace(message, payload=measured)
         elif isinstance(message, msg.BytesMessage):
             if isinstance(message, msg.Committed):

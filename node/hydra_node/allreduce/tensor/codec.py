@@ -8,6 +8,7 @@ The bytes are scanned once, off the event loop. After that the protocol handles 
 """
 
 import io
+import math
 from collections.abc import Callable, Iterator, Sequence
 from itertools import pairwise
 from typing import Literal, NamedTuple, Protocol
@@ -35,6 +36,12 @@ class Piece:
 
     def __len__(self) -> int:
         return len(self.values)
+
+    @property
+    def norm(self) -> float:
+        """The L2 norm, or infinity if an element is not finite."""
+        squared = sum(self.norms) if self.norms else vectors.squared_norm(self.values)
+        return math.inf if math.isnan(squared) else math.sqrt(squared)
 
     def part(self, start: int, stop: int) -> "Piece":
         """Return a zero-copy slice; `start` and `stop` must be chunk boundaries."""
@@ -100,6 +107,9 @@ Seed = tuple[int, int]
 class Codec(Protocol):
     """Quantizer and wire format, applied to one chunk of a vector at a time. Chunks are float32 of shape `(n,)`."""
 
+    max_growth: float
+    """The largest factor by which `round` can increase an L2 norm."""
+
     def round(self, chunk: Vector, seed: Seed) -> None:
         """Quantize a chunk in place, identically on every machine. Non-finite values stay non-finite."""
 
@@ -122,6 +132,8 @@ class Codec(Protocol):
 
 class Fp32:
     """Uncompressed float32."""
+
+    max_growth = 1.0
 
     def round(self, chunk: Vector, seed: Seed) -> None:
         """Do nothing: every value is representable."""
@@ -148,6 +160,8 @@ class Blockwise:
     def __init__(self, bits: Literal[4, 8]) -> None:
         self._per_byte = 8 // bits
         self._top = (1 << bits - 1) - 1
+        # A block's largest element does not grow, and each of the others by at most one level.
+        self.max_growth = 1 + math.sqrt(BLOCK - 1) / self._top
 
     def round(self, chunk: Vector, seed: Seed) -> None:
         levels, scales = self._normalize(chunk)

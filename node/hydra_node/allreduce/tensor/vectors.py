@@ -6,7 +6,6 @@ sender signed once, and no second hashing pass is needed.
 """
 
 import math
-import statistics
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from itertools import accumulate
@@ -29,6 +28,10 @@ ROW = 4096
 """Squares accumulated in float32 before switching to float64."""
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
+CLIP_SLACK = 1.5
+"""How many times longer than expected a contribution may be, by default."""
+MIN_COMPARED = 3
+"""The fewest contributions among which a false one can be told by its norm."""
 
 
 def chunk_length(size: int) -> int:
@@ -118,16 +121,40 @@ def sum_into(out: Vector, parts: Sequence[Vector], weights: Sequence[float], ini
             np.add(block, product, out=block)
 
 
-def clip_factors(norms: Sequence[float], samples: Sequence[int], slack: float) -> tuple[float, ...]:
-    """Return each contribution's clip factor, min(1, radius / norm).
+def clip_factors(
+    norms: Sequence[float], samples: Sequence[int], slack: float, max_norm: float = 0.0
+) -> tuple[float, ...]:
+    """Return the factor, at most 1, that scales each contribution down to `slack` times its expected norm.
 
-    For b_i of B samples the radius is slack x low median norm x sqrt(B / b_i), since smaller batches are noisier. Fewer
-    than three contributions have no meaningful median and are not clipped.
+    Args:
+        norms: The signed L2 norm of each contribution.
+        samples: The size of each local batch.
+        slack: How many times longer than expected a contribution may be; 0 disables clipping.
+        max_norm: The norm to which the optimizer clips the whole result, or 0 if it does not.
     """
-    counted = [norm for norm, count in zip(norms, samples, strict=True) if count]
-    if slack <= 0 or len(counted) < 3:
+    counted = [(norm, count) for norm, count in zip(norms, samples, strict=True) if count]
+    # A lone contribution is the result, so the optimizer bounds it.
+    if slack <= 0 or len(counted) <= 1:
         return (1.0,) * len(norms)
-    typical = slack * statistics.median_low(counted)
-    total = sum(samples)
-    radii = [typical * math.sqrt(total / count) if count else math.inf for count in samples]
+
+    # A gradient is a signal plus noise that falls with the square root of the batch size. Either may dominate.
+    if len(counted) >= MIN_COMPARED and 2 * max(samples) <= sum(samples):
+        signal = _upper_quartile([norm for norm, _ in counted])
+        noise = _upper_quartile([norm * math.sqrt(count) for norm, count in counted])
+    else:
+        # A comparison would let one trainer, or a few easy samples, scale most of the batch down to nothing.
+        signal = max_norm or math.inf
+        noise = signal * math.sqrt(sum(samples))
+
+    radii = (slack * max(signal, noise / math.sqrt(count or 1)) for count in samples)
     return tuple(1.0 if norm <= radius else radius / norm for norm, radius in zip(norms, radii, strict=True))
+
+
+def _upper_quartile(values: Sequence[float]) -> float:
+    """Return the largest of three or more values after dropping the top quarter, and at least one.
+
+    One liar cannot move it outside the others' range. Nor could it move the median, but in small batches the long
+    gradients are those with a rare group's samples, and clipping near the median trains that group worse.
+    """
+    dropped = max(1, len(values) // 4)
+    return sorted(values, reverse=True)[dropped]

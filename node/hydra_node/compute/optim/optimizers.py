@@ -124,8 +124,7 @@ def build(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -
     """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     if spec.local is None:
         return build_inner(spec, hidden, threads)
-    limit = spec.local.steps * _max_inner_distance(spec) if spec.max_grad_norm else 0.0
-    return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=limit, threads=threads)
+    return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=spec.max_result_norm, threads=threads)
 
 
 def build_inner(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
@@ -164,14 +163,6 @@ def _clip(gradient: Vector, max_norm: float) -> Vector:
     if length > max_norm:
         return gradient * np.float32(max_norm / length)
     return gradient
-
-
-def _max_inner_distance(spec: TrainingSpec) -> float:
-    """Return how far one full-size inner step moves the parameters."""
-    settings = spec.optimizer
-    if isinstance(settings, SgdSpec):
-        return settings.lr * spec.max_grad_norm / (1 - settings.momentum)
-    return settings.lr * math.sqrt(spec.parameters)
 
 
 def _power(base: float, exponent: int) -> float:

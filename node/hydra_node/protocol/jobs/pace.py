@@ -32,6 +32,7 @@ class Clock(NamedTuple):
         accuse_seconds: From a member's finding until the others see its accusation on chain.
         link_speed: The bytes per second at which they then fetch its evidence.
         delay_seconds: The longest that strangers can hold up a download from an honest peer.
+        application_seconds: The time that trainers get to find and check a job before its first roster is drawn.
     """
 
     certify_seconds: float
@@ -39,9 +40,17 @@ class Clock(NamedTuple):
     accuse_seconds: float
     link_speed: float
     delay_seconds: float = 0
+    application_seconds: float = 0
 
 
-PUBLIC_CLOCK = Clock(certify_seconds=600, min_stall_seconds=900, accuse_seconds=60, link_speed=2.5e6, delay_seconds=30)
+PUBLIC_CLOCK = Clock(
+    certify_seconds=600,
+    min_stall_seconds=900,
+    accuse_seconds=60,
+    link_speed=2.5e6,
+    delay_seconds=30,
+    application_seconds=90,
+)
 DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
 
 

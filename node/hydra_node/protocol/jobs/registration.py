@@ -1,6 +1,6 @@
 """How a trainer registers for a job on chain, and how its peers check that before they admit it."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.chain.bindings import events
@@ -67,6 +67,7 @@ class Enrollment:
         left: The wallets that have left since the work began. Their stake stays allocated.
         expelled: The wallets that the committee has convicted.
         slashed: The wallets whose stake a final round has taken.
+        first_joins: The event with which each wallet first joined, even if it has left since. Its lot follows from it.
     """
 
     wallets: Mapping[str, str] = field(default_factory=dict)
@@ -74,6 +75,7 @@ class Enrollment:
     left: frozenset[str] = frozenset()
     expelled: frozenset[str] = frozenset()
     slashed: frozenset[str] = frozenset()
+    first_joins: Mapping[str, events.TrainerJoined] = field(default_factory=dict)
 
     @property
     def barred(self) -> frozenset[str]:
@@ -87,11 +89,12 @@ class Enrollment:
 
     def liable(self) -> frozenset[str]:
         """Return the peers whose signatures are backed by stake that they have not forfeited yet."""
-        return self.peers(set(self.wallets.values()) - self.barred)
+        return frozenset(self.peers(set(self.wallets.values()) - self.barred))
 
-    def peers(self, wallets: Collection[str]) -> frozenset[str]:
-        """Return the peers of some of the trainers."""
-        return frozenset(peer for peer, wallet in self.wallets.items() if wallet in wallets)
+    def peers(self, wallets: Iterable[str]) -> tuple[str, ...]:
+        """Return the peers of some of the trainers, in the order of their `wallets`."""
+        peer_of = {wallet: peer for peer, wallet in self.wallets.items()}
+        return tuple(peer_of[wallet] for wallet in wallets if wallet in peer_of)
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +110,7 @@ def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_
     attempt = state.attempt
     peers = dict(state.peers)
     joined_in = dict(state.enrollment.joined_in)
+    first_joins = dict(state.enrollment.first_joins)
     left = set(state.enrollment.left)
     expelled = set(state.enrollment.expelled)
     slashed = set(state.enrollment.slashed)
@@ -115,6 +119,7 @@ def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_
         match event:
             case events.TrainerJoined():
                 joins[event.trainer] = event
+                first_joins.setdefault(event.trainer, event)
                 joined_in[event.trainer] = attempt
             case events.Restarted():
                 attempt = event.number
@@ -138,7 +143,9 @@ def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_
     for wallet, peer in peers.items():
         wallets.setdefault(peer, wallet)  # a key that has signed for several wallets works for the first
     return _Enrolling(
-        Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed)), attempt, peers
+        Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed), first_joins),
+        attempt,
+        peers,
     )
 
 

@@ -78,7 +78,7 @@ def replay_in_parts(
     culprits = false_sample_counts(record)
     # Negative zero is the additive identity that also keeps the sign of a zero, as in an owner's sum.
     total = np.full(model.size, -0.0, vectors.DTYPE)
-    weights = vectors.weights(record.samples, record.clip_factors)
+    weights = record.weights
     for index, peer in enumerate(record.contributors):
         if record.samples[index] and peer not in culprits:
             computed = _recompute(model, samples, state, record, peer)

@@ -125,7 +125,7 @@ class CertifiedJob:
         spec = self.model.program.spec
         check_signed(step, {self.swarms[certification.attempt]}, self.wallets, spec.parameters)
         # Nobody signs the weights of the sum, so a replay takes them as given.
-        if not step.record.is_clipped_correctly(spec.clip):
+        if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
             raise InvalidStepError(f"step {step.record.step} weighs its contributions wrongly")
 
 

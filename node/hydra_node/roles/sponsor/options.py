@@ -125,6 +125,7 @@ class Defaults:
     lr: float
     max_validation: int
     short_job_lr: float = 0.0
+    max_grad_norm: float = 1.0
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -184,7 +185,10 @@ def mlp_defaults(features: int) -> Defaults:
     """Return the defaults for the built-in MLP, given the number of its inputs."""
     # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
     # 1 / sqrt(features). At the usual rate, a short job on a narrow table would leave them almost as they were.
-    return replace(FROM_SCRATCH, short_job_lr=min(0.03, 0.1 / math.sqrt(features)))
+    short_job_lr = min(0.03, 0.1 / math.sqrt(features))
+    # A leader can leave out all others, and then only this limit bounds its lie. It must be near the norm of an honest
+    # gradient, which is 0.1 to 0.6 here. AdamW ignores the scale, so clipping honest gradients too costs little.
+    return replace(FROM_SCRATCH, short_job_lr=short_job_lr, max_grad_norm=0.25)
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
@@ -234,7 +238,7 @@ def schedule(
     warmup = min(steps // 10, 500)
     return {
         "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
-        "max_grad_norm": 1.0,
+        "max_grad_norm": defaults.max_grad_norm,
         "global_batch": batch,
         "steps": steps,
         # The half keeps `int(samples * validation_split)` from rounding down to one less.

@@ -330,7 +330,7 @@ class TrainingSession:
             self._host.identity,
             self._workload.swarm,
             self._workload,
-            Options(clip_slack=spec.clip, codec=spec.codec, grace=self._grace),
+            Options(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec, grace=self._grace),
             policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
             uploads=self._host.exchange.uploads,

@@ -183,6 +183,7 @@ def test_contributions_are_signed_by_their_senders_for_one_state(state: bytes, v
         contributors=(peer,),
         samples=(4,),
         clip_factors=(1.0,),
+        norms=(0.0,),
         contribution_digests=(b"d" * 32,),
         contribution_signatures=(signature,),
         attachments=(b"",),

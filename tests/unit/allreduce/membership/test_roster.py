@@ -55,7 +55,7 @@ def test_the_only_roster_member_rejoins_those_who_joined_it() -> None:
 
 
 def test_a_restarted_peer_signs_no_genesis_until_everyone_has_answered() -> None:
-    roster = Roster(frozenset("ab"))
+    roster = Roster(tuple("ab"))
     first, second = (Member(Context(name, 1, b"swarm", FakeKeys(name), PAID, policy=roster)) for name in "ab")
     first.handle(ev.Discovered(("b",)), 0.0)
     sent = first.handle(ev.Received("b", second.formation.bootstrap.make_hello()), 0.0)
@@ -86,8 +86,33 @@ def test_a_roster_member_cannot_block_the_genesis(defector: str, sent: Any) -> N
     assert len(log_of(sim, "peer01").lineage[0].record.next.members) == 3
 
 
+def test_the_roster_decides_who_leads_and_who_succeeds() -> None:
+    roster = Roster(tuple("cab"))
+    assert roster.choose_founders(set("abc"), 3, turn=0) == tuple("cab")
+    assert roster.choose_founders(set("abc"), 3, turn=1) == tuple("cab"), "the second cannot win by being late"
+    assert not roster.accepts_founders("cba")
+
+
+def test_proposing_first_does_not_win_the_lead() -> None:
+    def create(context: Context) -> Member:
+        if context.me == "peer02":
+            context.policy = Roster(("peer02", "peer00", "peer01"))
+        return SlowLeader(context)
+
+    class SlowLeader(Member):
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            actions = super().handle(event, now)
+            is_slow = self.context.me == "peer00" and now < 2 * PAID.failure_timeout
+            return [each for each in actions if not is_slow or isinstance(getattr(each, "message", None), msg.Hello)]
+
+    sim = Simulator(Schedule(seed=1, peers=3, steps=2, limit=200.0), create, PAID)
+    sim.byzantine.add("peer02")
+    assert sim.run().steps == 2
+    assert log_of(sim, "peer01").lineage[0].record.next.leader == "peer00"
+
+
 def test_a_peer_without_a_state_founds_nothing() -> None:
-    alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, policy=Roster(frozenset("a")), synced=False))
+    alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, policy=Roster(tuple("a")), synced=False))
     alone.handle(ev.Discovered(()), 0.0)
     alone.handle(ev.Tick(), 100.0)
     assert alone.role is MemberRole.FORMING

@@ -80,16 +80,24 @@ def test_honest_contributions_are_not_clipped() -> None:
     for _ in range(50):
         samples = [int(count) for count in rng.integers(1, 200, 6)]
         norms = [float(np.linalg.norm(signal + rng.standard_normal(1000) * 3 / np.sqrt(n))) for n in samples]
-        assert vectors.clip_factors(norms, samples, 4.0) == (1.0,) * 6
+        assert vectors.clip_factors(norms, samples, vectors.CLIP_SLACK) == (1.0,) * 6
 
 
 def test_huge_contribution_is_clipped_to_its_radius() -> None:
-    factors = vectors.clip_factors([1.0, 1.0, 1e9, 1.0], [16, 16, 16, 16], 4.0)
-    assert factors == (1.0, 1.0, pytest.approx(4.0 * 2.0 / 1e9), 1.0)
+    factors = vectors.clip_factors([1.0, 1.0, 1e9, 1.0], [16, 16, 16, 16], 1.5)
+    assert factors == (1.0, 1.0, pytest.approx(1.5 / 1e9), 1.0)
 
 
-def test_a_tiny_minority_cannot_clip_the_honest() -> None:
-    assert vectors.clip_factors([0.0, 1.0, 1.1, 1.2], [8, 8, 8, 8], 4.0) == (1.0,) * 4
+@pytest.mark.parametrize("samples", [[8, 8], [1, 63], [63, 1], [8, 8, 0], [8, 8, 8], [60, 2, 2], [8] * 8], ids=str)
+def test_one_trainer_is_bounded_and_cannot_shrink_the_others(samples: list[int]) -> None:
+    honest = [1.0] * (len(samples) - 1)
+    factors = vectors.clip_factors([1e9, *honest], samples, 1.5, max_norm=1.0)
+    assert 1e9 * vectors.weights(samples, factors)[0] <= 1.5
+    assert vectors.clip_factors([0.0, *honest], samples, 1.5, max_norm=1.0) == (1.0,) * len(samples)
+
+
+def test_a_few_easy_samples_cannot_clip_most_of_the_batch() -> None:
+    assert vectors.clip_factors([1.0, 1e-6, 1e-6], [62, 1, 1], 1.5, max_norm=1.0) == (1.0,) * 3
 
 
 def test_squared_norm_detects_non_finite_values() -> None:

@@ -113,3 +113,8 @@ def test_a_key_works_for_the_first_of_its_wallets_that_is_liable(peer: Identity)
 
 def test_the_attempt_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:
     assert read(restarted(1), restarted(2), bound(peer, ALICE), joined(peer, ALICE)).joined_in == {ALICE: 2}
+
+
+def test_joining_again_draws_no_new_lot(peer: Identity) -> None:
+    leaving = make_event(TrainerLeft, job_id=7, trainer=ALICE)
+    assert read(bound(peer, ALICE), joined(peer, ALICE), leaving, joined(peer, ALICE)).first_joins[ALICE].block == 1

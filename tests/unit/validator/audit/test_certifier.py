@@ -65,6 +65,16 @@ def test_the_first_attempt_waits_for_enough_trainers_and_briefly_for_the_rest() 
     assert certifier.attempt_to_start(102) == Attempt(["a", "b", "c"], [], 0)
 
 
+def test_the_first_attempt_waits_for_the_lots_and_has_their_order() -> None:
+    certifier = certifier_of()
+    drawn = Trainers(dict.fromkeys("cab", 0), frozenset("abc"))
+    certifier.on_trainers(replace(drawn, is_drawing=True), 1)
+    assert certifier.attempt_to_start(1000) is None
+    certifier.on_trainers(drawn, 2)
+    assert certifier.endorses(Attempt(["c", "a", "b"], [], 0), 2)
+    assert not certifier.endorses(Attempt(["a", "b", "c"], [], 0), 2)
+
+
 def test_a_full_segment_is_proposed_at_once_and_the_proposal_holds_until_the_head_moves() -> None:
     assert following(SEGMENT - 1).step_to_certify(1) is None
     certifier = following(SEGMENT + 2)

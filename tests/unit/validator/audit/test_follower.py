@@ -91,6 +91,8 @@ FLAWS: dict[str, Callable[[Swarm], Step]] = {
     "a missing view": without_its_view,
     "a gap": lambda swarm: swarm.train(2)[-1],
     "another branch": lambda swarm: swarm.step(previous_digest=bytes(32)),
+    "a long sum": lambda swarm: swarm.step(false_sums=[EVE], sum_factor=8),
+    "a sum that is not a number": lambda swarm: swarm.step(false_sums=[EVE], sum_factor=float("nan")),
     "another codec": lambda swarm: swarm.step(codec="int4"),
     "chosen weights": lambda swarm: swarm.step(clip_factors=(0.0, 0.0, 1.0)),
     "an unsigned contribution": lambda swarm: swarm.step(contribution_signatures=(bytes(64),) * 3),

@@ -3,6 +3,7 @@
 import asyncio
 from dataclasses import replace
 from functools import partial
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -41,7 +42,7 @@ async def follow(job: RecordedJob, audit_rate: float = 0.0) -> CommitteeMember:
 
 @pytest.fixture(autouse=True)
 def running_job(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(member, "job_state", lambda *_: None)
+    monkeypatch.setattr(member, "job_state", lambda *_: SimpleNamespace(started_at=0))
     monkeypatch.setattr(member, "seconds_left", lambda *_: 86_400)
 
 

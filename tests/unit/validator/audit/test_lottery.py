@@ -1,0 +1,41 @@
+"""Neither a key, nor being first, nor joining again wins the lead."""
+
+from collections import Counter
+from dataclasses import replace
+
+from hydra_node.chain.bindings.events import TrainerJoined
+from hydra_node.protocol.jobs.registration import Enrollment
+from hydra_validator.audit.lottery import Lottery
+from tests.support.events import make_event
+
+
+def enrolled(seed: int, **joined_at: int) -> Enrollment:
+    event = make_event(TrainerJoined, job_id=1, trainer="", peer_key=b"")
+    joins = {
+        wallet: replace(event, trainer=wallet, timestamp=time, block_hash=seed.to_bytes(32))
+        for wallet, time in joined_at.items()
+    }
+    return Enrollment(wallets={f"peer of {wallet}": wallet for wallet in joins}, first_joins=joins)
+
+
+async def block_hash(event: TrainerJoined) -> bytes:
+    return event.block_hash
+
+
+async def test_every_trainer_is_as_likely_to_lead() -> None:
+    lottery = Lottery()
+    leaders = Counter[str]()
+    for seed in range(400):
+        enrollment = enrolled(seed, a=1, b=2, c=3, d=4)
+        await lottery.draw(enrollment, block_hash)
+        leaders[lottery.order(enrollment)[0]] += 1
+    assert all(75 < leaders[wallet] < 125 for wallet in "abcd")
+
+
+async def test_the_draw_waits_for_all_who_applied_in_time_and_for_nobody_else() -> None:
+    lottery = Lottery()
+    await lottery.draw(enrolled(0, hasty=1), block_hash)
+    assert lottery.is_drawing(enrolled(0, hasty=1), closes_at=100, now=99)
+    assert lottery.is_drawing(enrolled(0, hasty=1, punctual=100), closes_at=100, now=200)
+    assert not lottery.is_drawing(enrolled(0, hasty=1, late=101), closes_at=100, now=200)
+    assert lottery.order(enrolled(0, hasty=1, late=101)) == ["hasty"]
