@@ -128,6 +128,7 @@ async def test_slow_samples_beside_a_lie_burn_no_bond_and_shield_nobody(
     assert (accounts.gain("val"), accounts.gain("eve")) == (STAKE // 4, -STAKE)
 
 
+@pytest.mark.smoke("I5")
 async def test_an_accusation_that_times_out_keeps_its_bond_and_is_made_again(
     world: World, outcome: Outcome, monkeypatch: pytest.MonkeyPatch
 ) -> None:

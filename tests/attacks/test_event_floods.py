@@ -122,6 +122,7 @@ def test_a_flood_does_not_slow_later_polls(client: Any, act: Callable[[FakeHisto
     assert late - early < 100  # a walk through the flood takes at least 1,000
 
 
+@pytest.mark.smoke("I4")
 def test_wrong_bindings_and_repeated_joins_cost_one_verification(client: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     poll(client)
     counted = Mock(wraps=verify)

@@ -43,7 +43,7 @@ def job(targets: Targets) -> Iterator[RecordedJob]:
         yield made
 
 
-@pytest.mark.parametrize("device", ["cpu", DEVICE])
+@pytest.mark.parametrize("device", [pytest.param("cpu", marks=pytest.mark.smoke), DEVICE])
 def test_the_sandbox_of_trainers_gateways_and_verifiers(job: RecordedJob, targets: Targets, device: str) -> None:
     if device == DEVICE:
         require_opencl()
