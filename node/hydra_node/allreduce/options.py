@@ -3,12 +3,12 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from hydra_node.allreduce.tensor.vectors import CLIP_SLACK
-
 CodecName = Literal["fp32", "int8", "int4"]
 
 MAX_FIRST_VIEW = 64
 """Members that form a swarm; the others join it. A DHT key holds no more, and bootstrap traffic is quadratic."""
+CLIP_SLACK = 1.5
+"""How many times longer than expected a contribution may be, by default."""
 HOME_LINK_SPEED = 625_000
 """Bytes per second of a slow uplink at home."""
 

@@ -6,9 +6,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, ValidationError
 
-from hydra_node.allreduce.options import HOME_LINK_SPEED, CodecName
+from hydra_node.allreduce.options import CLIP_SLACK, HOME_LINK_SPEED, CodecName
 from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
-from hydra_node.allreduce.tensor.vectors import CLIP_SLACK
 from hydra_node.errors import HydraError
 from hydra_node.system.schema import Document, Printable
 

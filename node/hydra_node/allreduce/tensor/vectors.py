@@ -28,8 +28,6 @@ ROW = 4096
 """Squares accumulated in float32 before switching to float64."""
 NORM_SLACK = 1.01  # far above the factor by which the computed norms of one vector differ between machines
 TINY = 1e-30
-CLIP_SLACK = 1.5
-"""How many times longer than expected a contribution may be, by default."""
 MIN_COMPARED = 3
 """The fewest contributions among which a false one can be told by its norm."""
 

@@ -8,6 +8,7 @@ from blake3 import blake3
 from hypothesis import given
 from hypothesis import strategies as st
 
+from hydra_node.allreduce.options import CLIP_SLACK
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import join, measure
 from tests.support.allreduce.mean import weighted_mean
@@ -80,7 +81,7 @@ def test_honest_contributions_are_not_clipped() -> None:
     for _ in range(50):
         samples = [int(count) for count in rng.integers(1, 200, 6)]
         norms = [float(np.linalg.norm(signal + rng.standard_normal(1000) * 3 / np.sqrt(n))) for n in samples]
-        assert vectors.clip_factors(norms, samples, vectors.CLIP_SLACK) == (1.0,) * 6
+        assert vectors.clip_factors(norms, samples, CLIP_SLACK) == (1.0,) * 6
 
 
 def test_huge_contribution_is_clipped_to_its_radius() -> None:
