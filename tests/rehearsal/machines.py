@@ -85,7 +85,8 @@ class Friends(Supervisor):
         return private_directory(self.folder / machine.name)
 
     def node_folder(self, machine: Machine) -> Path:
-        return self.home(machine) / "hydra" / "nodes" / "me"
+        folder = self.home(machine) / "hydra" / "nodes" / "me"
+        return next(folder.glob("network-*"), folder)  # all but the founder have joined by a link
 
     def address(self, machine: Machine) -> str:
         return WalletStore(self.home(machine) / "hydra" / "keystore").require("me").address

@@ -11,6 +11,9 @@ from typing import IO
 
 import pytest
 
+from hydra_node.client.client import Client
+from hydra_node.client.config import Config
+from hydra_node.client.node import Node
 from tests.support.commands import PASSWORD, Event, run_in
 from tests.support.paths import ROOT
 
@@ -18,6 +21,9 @@ WINE = ROOT / "build" / "windows"
 # As the Task Manager does it: only the process itself is killed, so its children must end by themselves.
 KILL = """
 import sys, pathlib, psutil
+from hydra_node.client.client import Client
+from hydra_node.client.config import Config
+from hydra_node.client.node import Node
 from hydra_node.client.registry import processes
 for record in processes(pathlib.Path(sys.argv[1])).values():
     process = psutil.Process(record.pid)
@@ -58,7 +64,8 @@ class WindowsUser:
 
     def kill(self) -> None:
         """Kill every process that uses the wallet's node, and check that nothing is left of them."""
-        subprocess.run([self.python, "-c", KILL, on_windows(self.home / "nodes" / "me")], check=True)
+        node = Node(Client(Config.load(home=self.home)).session)
+        subprocess.run([self.python, "-c", KILL, on_windows(node.folder)], check=True)
 
     @contextmanager
     def _start(self, *arguments: str) -> Iterator[subprocess.Popen[str]]:

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from safetensors.numpy import load_file
 
-from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.client.client import Client
+from hydra_node.client.config import Config
 from hydra_node.system import supervisor
 from hydra_node.system.processes import KILL
 from tests.support.commands import Event, client_of, run_in, save, until
@@ -37,7 +38,7 @@ def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_pa
         # The trainer on Linux goes for good, or it would finish the job before the other is back.
         supervisor.find(linux / "devnet/workers/trainer-1/process.json", object).process.send_signal(KILL)
     token = client_of(linux, "me").token
-    address = WalletStore(trainer.home / "keystore").require("me").address
+    address = Client(Config.load(home=trainer.home)).address
     funds = token.balance_of(address)
     after = trainer.run(*train)
 

@@ -119,13 +119,15 @@ def split_amount(text: str) -> tuple[str, str, str]:
     return match[1], match[2] or "", match[3] or ""
 
 
-def parse_gas_price(text: str) -> int:
-    """Parse "30 gwei", "1.5 gwei" or "250 wei" to wei per gas. Raises `InvalidAmountError`."""
-    for unit in (_GWEI, Currency("wei", 0)):
-        if text.strip().lower().endswith(unit.symbol):
-            with contextlib.suppress(InvalidAmountError):
-                return unit.parse(text)
-    raise InvalidAmountError(f"{text[:80]!r} is not a valid gas price", expected='a number such as "30 gwei"')
+def parse_max_fee(text: str) -> int:
+    """Parse a transaction's fee cap, such as "0.05 ETH", to wei. Raises `InvalidAmountError`."""
+    # The unit is required, since "30" is more likely meant as a gas price in gwei.
+    if text.strip().upper().endswith(ETHER.symbol):
+        with contextlib.suppress(InvalidAmountError):
+            return ETHER.parse(text)
+    raise InvalidAmountError(
+        f"{text[:80]!r} is not a valid fee cap", expected='the most that one transaction may cost, such as "0.05 ETH"'
+    )
 
 
 def format_gas_price(wei: int) -> str:

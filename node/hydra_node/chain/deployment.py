@@ -8,6 +8,7 @@ import msgspec
 from msgspec import Meta, ValidationError, structs
 
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 from hydra_node.system import terminal
@@ -23,9 +24,11 @@ class InvalidDeploymentError(HydraError):
 
 def chain_name(rpc: Rpc) -> str:
     """Return a name of the chain for use in file names. It changes when a devnet is reset."""
-    if rpc.chain_id not in LOCAL_CHAINS:
+    if rpc.chain_id not in LOCAL_CHAINS and rpc.host_key is None:
         return str(rpc.chain_id)  # its nodes may have pruned the genesis block
-    return f"{rpc.chain_id}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
+    # A host can copy another chain's ID and genesis block, and would then write into that chain's event store.
+    owner = str(rpc.chain_id) if rpc.host_key is None else hosted.label_of(rpc.host_key)
+    return f"{owner}-{rpc.w3.eth.get_block(0)['hash'][:4].hex()}"
 
 
 def _checksummed(field: str, address: str) -> str:
@@ -90,8 +93,8 @@ class Deployment(Document, frozen=True, kw_only=True):
 
     @property
     def fingerprint(self) -> str:
-        """Eight hex digits that distinguish deployments on the same chain."""
-        return hashlib.sha256(self.to_json()).hexdigest()[:8]
+        """Hex digits that distinguish deployments on the same chain, too many for a link's author to match."""
+        return hashlib.sha256(self.to_json()).hexdigest()[:20]
 
     def check(self, rpc: Rpc) -> None:
         """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""

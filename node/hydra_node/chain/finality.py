@@ -5,7 +5,7 @@ LOCAL_CHAINS = frozenset({1337, 31337})
 # Maximum expected reorg depth of known public chains.
 DEPTHS = {1: 64, 10: 64, 8453: 64, 42161: 64, 11155111: 64, 137: 128}
 DEFAULT_DEPTH = 32
-_HOSTED_SLOWDOWN = 3
+_PUBLIC_SLOWDOWN = 3
 
 
 def finality_depth(chain_id: int) -> int:
@@ -15,4 +15,4 @@ def finality_depth(chain_id: int) -> int:
 
 def poll_seconds(chain_id: int, on_devnet: float) -> float:
     """Return the pause between polls. It is longer on a public chain, whose endpoints count requests."""
-    return on_devnet if chain_id in LOCAL_CHAINS else _HOSTED_SLOWDOWN * on_devnet
+    return on_devnet if chain_id in LOCAL_CHAINS else _PUBLIC_SLOWDOWN * on_devnet

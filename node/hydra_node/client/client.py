@@ -112,22 +112,18 @@ class Client:
 
         return networks.deploy(self.session, Path(out), profile, parameters or {})
 
-    def invite(self, *, public_rpc: str = "") -> str:
-        """Return a link with which others can `join` this network.
-
-        Args:
-            public_rpc: The RPC URL to put in the link. Default: the client's own, if it cannot contain an API key.
-        """
+    def invite(self) -> str:
+        """Return a link with which others can `join` this network. On a public chain, it holds no endpoint."""
         from hydra_node.client import networks
 
-        return networks.invite(self.session, public_rpc)
+        return networks.invite(self.session)
 
     def join(self, link: str, *, rpc: str = "", replace: bool = False) -> NetworkJoined:
         """Verify the network of a link, save its settings and use them. Creates the wallet, and funds it on a devnet.
 
         Args:
             link: What `invite` returned.
-            rpc: Your own RPC URL, to use instead of the link's.
+            rpc: Your own RPC URL, which a network on a public chain needs.
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
         from hydra_node.client import networks
@@ -165,7 +161,7 @@ class Client:
 
     @property
     def address(self) -> str:
-        """The wallet's address. Raises WalletNotFoundError."""
+        """The wallet's address, which is different on each shared devnet that it joins. Raises WalletNotFoundError."""
         return self.session.address
 
     def create_wallet(self, *, exist_ok: bool = False) -> str:

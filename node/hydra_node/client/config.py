@@ -36,7 +36,7 @@ SETTINGS = {
     "busy_limit": "fraction of the processor that other programs may use before a trainer pauses",
     "priority": "a trainer's CPU and disk priority: low or normal",
     "ipfs_api": "multiaddr of a Kubo daemon's RPC API to bridge to",
-    "max_fee": 'maximum fee per gas, such as "30 gwei"',
+    "max_fee": 'maximum fee of one transaction; by default "0.02 ETH"',
     "moderation": "folder of the model that checks a campaign's texts for hate speech, or none",
     "web": "HOST:PORT of the dashboard",
     "log": "log level: debug, info, warning or error",
@@ -73,10 +73,11 @@ class Config:
         bootstrap: Multiaddrs of bootstrap peers.
         listen: HOST:PORT for peers. Default: loopback if all peers are local.
         announce: A public IP address to publish on chain for good, which needs stake and a port in `listen`.
-        data_dir: The directory for the node's blocks and state. Default: `home/nodes/WALLET`.
+        data_dir: The directory for the node's blocks and state. Default: `home/nodes/WALLET`. A network that was
+            joined by a link uses a subdirectory of its own.
         upload_limit: The most that the node sends, in MB/s.
         ipfs_api: The multiaddr of a Kubo daemon's RPC API to bridge to.
-        max_fee: The highest fee per gas, such as "30 gwei".
+        max_fee: The most that one transaction may cost. Default: "0.02 ETH". Votes and reveals may cost ten times that.
         moderation: A folder with a copy of the model that checks a campaign's texts for hate speech, or "none" to do
             without that check. Default: the model is downloaded.
     """

@@ -16,8 +16,8 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.tx.fees import market_fees
-from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.tx.fees import current_price, market_fees
+from hydra_node.chain.tx.transactions import FeeCapError, funding_remedy
 from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.client.session import Session
 from hydra_node.compute.exact import devices, graph, self_test
@@ -181,6 +181,7 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
         run_check("transactions", partial(requirements.check_transactions, client)),
         run_check("seeds", partial(beacon.check_relays, client)),
         run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
+        run_check("fees", lambda: check_fees(client, session.max_fee)),
         run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
     ]
 
@@ -193,6 +194,14 @@ def check_contracts(deployment: Deployment) -> str:
             remedy="install the release that this network uses, or join or start a network of this release",
         )
     return f"connected to chain {deployment.chain_id} with {len(deployment.addresses)} contracts"
+
+
+def check_fees(client: ChainClient, max_fee: int) -> str:
+    """Check that the cap of `max_fee` wei admits a large transaction at the current price of gas."""
+    cost = MIN_GAS * current_price(market_fees(client.rpc))
+    if cost > max_fee:
+        raise FeeCapError("a large transaction", cost, max_fee)
+    return f"a large transaction costs {format_coin(cost, 'up')}, and the cap is {format_coin(max_fee)}"
 
 
 def check_balance(client: ChainClient, wallet: str, address: str) -> str:

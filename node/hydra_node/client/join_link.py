@@ -1,26 +1,27 @@
 """The link that `hydra-node invite` prints and `hydra-node join` reads: base64url of a MessagePack array.
 
 It holds a deployment's parameters and no addresses, so it can name only contracts that this release's code created.
+The only endpoint that it can hold is a hosted network's, for which a wallet has a separate account.
 """
 
 import base64
 import re
 from dataclasses import dataclass
 from typing import Annotated, Self
-from urllib.parse import urlsplit
 
 import msgspec
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
 from hydra_node.errors import HydraError
-from hydra_node.p2p.address import PeerAddress, is_unicast_ip
+from hydra_node.p2p.address import PeerAddress
 
 PREFIX = "hydra://join/"
 MAX_PEERS = 8
 MAX_LENGTH = 4096
-# One URL of printable ASCII. Commas would separate endpoints, and parsers disagree about backslashes.
-_URL = r"\A(https?://[!-+\--\[\]-~]{1,500})?\Z"
+_URL = rf"\A({hosted.URL_PATTERN})?\Z"
 _Wire = tuple[
     Annotated[str, msgspec.Meta(pattern=_URL)],
     Annotated[int, msgspec.Meta(ge=1, le=2**53)],
@@ -39,7 +40,7 @@ class InvalidLinkError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class JoinLink:
-    """A network's deployment, bootstrap peers and RPC URL, which is empty if those who join must bring their own."""
+    """A network's deployment, bootstrap peers and hosted URL, which is empty on a public chain."""
 
     rpc: str
     deployment: Deployment
@@ -48,7 +49,7 @@ class JoinLink:
     def encode(self) -> str:
         """Return the link. Raises InvalidLinkError if the URL is invalid."""
         if not re.match(_URL, self.rpc):
-            raise InvalidLinkError("invalid RPC URL for a link", expected="one HTTP or HTTPS URL")
+            raise InvalidLinkError("invalid RPC URL for a link", expected="that of a shared devnet, or none")
         origin = self.deployment.origin
         if origin is None:
             raise InvalidLinkError("the deployment file has no origin", remedy="use the file that deploying wrote")
@@ -67,6 +68,9 @@ class JoinLink:
             packed = base64.urlsafe_b64decode(text.removeprefix(PREFIX).strip() + "==")
             fields = msgspec.msgpack.decode(packed, type=_Wire)
             rpc, chain_id, block, factory, deployer, profile, overrides, peers = fields
+            if rpc and chain_id not in LOCAL_CHAINS:
+                # Its user would be told to send real funds to an account whose view of the chain the host controls.
+                raise ValueError("a host claims a public chain")
             values = plan.Parameters(profile, **overrides).values(deployer)
             origin = Origin(factory=f"0x{factory.hex()}", parameters=values)
             addresses = plan.addresses_of(origin.factory, values)
@@ -78,16 +82,3 @@ class JoinLink:
                 expected=f"{PREFIX}... as printed by hydra-node invite",
                 remedy="copy all of it, and use the same release as its sender",
             ) from None
-
-
-def shareable_url(urls: str) -> str:
-    """Return the first of the comma-separated URLs that is only a remote IP address and port, or "".
-
-    Providers put API keys in the user name, path, query and even the host name.
-    """
-    for url in map(str.strip, urls.split(",")):
-        if re.fullmatch(r"https?://([0-9.]+|\[[0-9a-f:]+\])(:[0-9]+)?/?", url):
-            host = urlsplit(url).hostname or ""
-            if is_unicast_ip(host) and host != "::1" and not host.startswith("127."):
-                return url
-    return ""

@@ -1,7 +1,6 @@
 """Start a network, and pass its settings to other machines."""
 
 import dataclasses
-import hashlib
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,7 +16,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.client import config as settings
-from hydra_node.client.join_link import JoinLink, shareable_url
+from hydra_node.client.join_link import JoinLink
 from hydra_node.client.session import Session
 from hydra_node.devnet import faucet, network_file, services
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -34,21 +33,21 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
         raise HydraError(
             f"{out} already exists", remedy="choose another path: this file may be the only record of a deployment"
         )
-    signer = session.unlock()
+    wallet = session.unlock()
     chain = Rpc(session.endpoint())
     local = chain.chain_id in LOCAL_CHAINS
     profile = profile or ("devnet" if local else "public")
     if profile != "devnet":
-        chain.treat_as_hosted()
+        chain.treat_as_public()
     parameters = Parameters(profile, **changed)
-    sender = Sender(chain, signer, session.accounts_folder, max_fee=session.max_fee)
-    check_parameters(chain, signer.address, parameters)
-    if not local and not parameters.values(signer.address)["drand_key"]:
+    sender = Sender(chain, wallet, session.accounts_folder, max_fee=session.max_fee)
+    check_parameters(chain, sender.address, parameters)
+    if not local and not parameters.values(sender.address)["drand_key"]:
         session.note("warning: without drand, this chain's block producers can choose committees")
     money = "a new token, HYDRA"
     if parameters.token:
         money = f"{read_currency(chain, parameters.token).symbol} at {parameters.token}"
-    session.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {signer.address}, paying in {money}?")
+    session.confirm(f"Deploy the {profile} profile on chain {chain.chain_id} from {sender.address}, paying in {money}?")
     session.report(Busy("waiting for the chain"))
     deployment = send(chain, sender, out, parameters, timeout=DEPLOY_TIMEOUT)
     text = f"deployed {len(deployment.addresses)} contracts to chain {chain.chain_id}, paying in {money}; "
@@ -58,10 +57,13 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
     return deployed
 
 
-def invite(session: Session, public_rpc: str) -> str:
+def invite(session: Session) -> str:
     client = session.reader
-    rpc = session.config.rpc
-    url = public_rpc or (shareable_url(rpc) if rpc else services.proxy(session.devnet_folder).address())
+    url: str | None = ""
+    if session.host_key is not None:
+        url = session.config.rpc
+    elif not session.config.rpc:
+        url = services.proxy(session.devnet_folder).address()
     if url is None:
         raise InvalidOptionError(
             "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"
@@ -84,32 +86,53 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClien
     wallet = session.wallet_name
     deployment = offered.deployment
     chain_id = offered.deployment.chain_id
-    url = rpc or offered.rpc
-    if not url:
-        raise InvalidOptionError("the link has no RPC endpoint", remedy=f"pass --rpc URL, for chain {chain_id}")
+    url = _choose_endpoint(offered, rpc)
     # Named by its content, so that no link can overwrite the file of another network.
-    digest = hashlib.sha256(deployment.to_json()).hexdigest()
-    file = session.config.home / "networks" / f"{digest}.json"
+    file = session.networks_folder / f"{deployment.fingerprint}.json"
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
     _check_settings(session, wanted, replace=replace)
     store = session.wallets
-    address = next((entry.address for entry in store.list() if entry.name == wallet), None)
-    if address is None:
+    is_new = all(entry.name != wallet for entry in store.list())
+    if is_new:
         store.check_free(wallet)
-    if not rpc and chain_id not in LOCAL_CHAINS:
-        session.note("warning: a dishonest endpoint can make you sign away real funds; pass your own with --rpc")
     chain = open_endpoint(url, deployment, session.accounts_folder)
     verify(chain, deployment)
-    trusted = trusted_parties(ChainClient(chain, deployment))
-    session.note("\n- ".join(["The contracts are this release's, and nobody else controls them. You trust:", *trusted]))
-    using = f"{'your existing' if address else 'a new'} wallet {wallet!r}"
+    client = ChainClient(chain, deployment)
+    session.note(_describe_trust(client))
+    using = f"{'a new' if is_new else 'your existing'} wallet {wallet!r}"
     session.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
-    if address is None:
-        store.new(wallet, session.password(is_new=True))
+    created = store.new(wallet, session.password(is_new=True)) if is_new else None
     deployment.save(file)
     settings.update(wanted, session.config.home)
     session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
-    return ChainClient(chain, deployment)
+    if created is not None:
+        session.record_address(created)
+    if session.host_key is not None:
+        session.note(f"on this network only, your address is {session.address}; the wallet's file restores it too")
+    return client
+
+
+def _choose_endpoint(offered: JoinLink, rpc: str) -> str:
+    """Return the host's URL, or on a public chain the user's `rpc`. Raises InvalidOptionError."""
+    if offered.rpc and rpc:
+        raise InvalidOptionError("this network can be reached only through its host", remedy="omit --rpc")
+    if not offered.rpc and not rpc:
+        raise InvalidOptionError(
+            f"you need your own endpoint for chain {offered.deployment.chain_id}",
+            remedy="pass --rpc URL; get it from a provider and not from the link's sender, "
+            "since a dishonest endpoint can make you sign away your funds",
+        )
+    return offered.rpc or rpc
+
+
+def _describe_trust(client: ChainClient) -> str:
+    heading = "The contracts are this release's, and nobody else controls them. You trust:"
+    if client.rpc.host_key is not None:
+        heading = (
+            "The host controls this network completely, and its tokens are only credits, whatever their name. "
+            "It cannot touch what your wallet holds elsewhere. If its answers are true, you also trust:"
+        )
+    return "\n- ".join([heading, *trusted_parties(client)])
 
 
 def ask_faucet(client: ChainClient, address: str) -> str:

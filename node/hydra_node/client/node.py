@@ -46,7 +46,13 @@ class Node:
     def folder(self) -> Path:
         """The data directory, which holds blocks, the peer key, secrets and journals."""
         config = self.session.config
-        return config.data_dir or config.home / "nodes" / self.session.wallet_name
+        folder = config.data_dir or config.home / "nodes" / self.session.wallet_name
+        # A link's network can mimic another's jobs. With a common directory, it could have the peer key sign a step
+        # that is slashed in the other, or obtain the other's sealed ballots and data keys.
+        network = self.session.joined_network
+        if network is None or folder.name == network:  # child processes are given the full path
+            return folder
+        return folder / network
 
     @property
     def status_command(self) -> str:

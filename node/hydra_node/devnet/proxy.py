@@ -3,6 +3,7 @@
     python -m hydra_node.devnet.proxy DIRECTORY --listen HOST:PORT
 
 The chain itself stays on loopback. Requests are decoded and encoded again, so it never parses a client's JSON.
+The proxy speaks TLS with the key of the devnet's bootstrap peer, from which members derive their accounts.
 
 Gas does not bound a development chain's time: a block's worth of one precompile takes py-evm many minutes. So clients
 cannot choose what code runs. They can call Hydra's contracts and transfer ether, and nothing else.
@@ -31,6 +32,7 @@ from eth_utils.hexadecimal import encode_hex
 
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
+from hydra_node.chain.rpc import hosted
 from hydra_node.devnet import faucet, jsonrpc
 from hydra_node.devnet.deployer import Deployer
 from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Address, Data, LogFilter, RefusalError, SimulatedCall
@@ -38,8 +40,10 @@ from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.http_listener import listen
 from hydra_node.p2p.host import parse_listen
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.transport.handshake import make_certificate, server_context
 from hydra_node.p2p.transport.rate_limit import subnet_of
-from hydra_node.system.filesystem import write_private
+from hydra_node.system.filesystem import private_directory, write_private
 
 MAX_RESPONSE_BYTES = 8 << 20
 MAX_CALL_BYTES = 40 << 10  # fits the largest report of a validator, and bounds the contracts' loops over arguments
@@ -172,15 +176,18 @@ async def _serve(directory: Path, address: str) -> None:
     chain = Devnet(directory).status()
     assert chain is not None
     deployment = Deployment.load(chain.deployment)
+    identity = Identity.load_or_create(private_directory(directory / "peer") / "peer.key")
+    tls = server_context(identity, make_certificate(identity))
     # A connection that the chain has closed in the meantime would fail a transaction, which clients cannot retry.
     connector = aiohttp.TCPConnector(force_close=True)
     async with aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT)) as session:
         proxy = ChainProxy(session, chain.rpc, directory, deployment)
         runner = web.AppRunner(proxy.application(), access_log=None, auto_decompress=False)
         await runner.setup()
-        async with await listen(runner, *parse_listen(address)) as server:
+        async with await listen(runner, *parse_listen(address), tls) as server:
             public = re.sub(r"\d+$", str(server.sockets[0].getsockname()[1]), address)
-            sys.stdout.write(json.dumps({"event": "serving", "address": f"http://{public}"}) + "\n")
+            url = hosted.url_of(identity.public_key, public)
+            sys.stdout.write(json.dumps({"event": "serving", "address": url}) + "\n")
             sys.stdout.flush()
             await server.serve_forever()
 

@@ -3,13 +3,15 @@
 import asyncio
 import ipaddress
 import socket
+import ssl
 
 from aiohttp import web
 
 MAX_CONNECTIONS = 256
+HANDSHAKE_SECONDS = 10.0  # short, since a connection counts toward the limit only after its TLS handshake
 
 
-async def listen(runner: web.AppRunner, host: str, port: int) -> asyncio.Server:
+async def listen(runner: web.AppRunner, host: str, port: int, tls: ssl.SSLContext | None = None) -> asyncio.Server:
     """Serve an initialized runner, evicting the oldest connection at the limit. Port 0 selects a free port.
 
     Raises OSError if binding fails. Close the returned server before cleaning up the runner.
@@ -22,7 +24,9 @@ async def listen(runner: web.AppRunner, host: str, port: int) -> asyncio.Server:
             oldest.force_close()
         return server()
 
-    return await asyncio.get_running_loop().create_server(connection, host, port)
+    loop = asyncio.get_running_loop()
+    timeout = HANDSHAKE_SECONDS if tls else None
+    return await loop.create_server(connection, host, port, ssl=tls, ssl_handshake_timeout=timeout)
 
 
 def is_allowed_host(host: str) -> bool:

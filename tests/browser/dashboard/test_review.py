@@ -58,7 +58,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     ledger.add_findings(1, Screen.MODERATION, {Place(1, 1): ["hate speech"]})
     ledger.add_findings(1, Screen.PERSONAL_DATA, {Place(1, 5): ["e-mail address"]})
     watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
-    server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, [folder / "keystore"], "key"), "secret")
+    server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, lambda: [sponsor], "key"), "secret")
     background = Background()
     try:
         with background.entered(server.running("127.0.0.1", 0)) as port, sync_playwright() as playwright:

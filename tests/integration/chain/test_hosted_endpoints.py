@@ -22,7 +22,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import OP_FEE_ORACLE
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import ContractCall, InsufficientFundsError, UnconfirmedRevertError
+from hydra_node.chain.tx.transactions import ContractCall, FeeCapError, InsufficientFundsError, UnconfirmedRevertError
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.cli.console.groups import INTERRUPTED
 from hydra_node.devnet.chains import ChainNotInstalledError, ChainSpec, launch
@@ -179,8 +179,11 @@ def test_l1_data_fee_must_be_affordable(world: World) -> None:
     returns_one_ether = f"0x67{10**18:016x}60005260206000f3"
     world.network.rpc.request("anvil_setCode", OP_FEE_ORACLE, returns_one_ether)
     try:
-        with pytest.raises(InsufficientFundsError):
+        with pytest.raises(FeeCapError):
             world.connect().send(gift(Wallet.create().address))
+        generous = connect(world.proxy.url, world.folder / "deployment.json", world.account.wallet, max_fee=10**19)
+        with pytest.raises(InsufficientFundsError):
+            generous.send(gift(Wallet.create().address))
     finally:
         world.network.rpc.request("anvil_setCode", OP_FEE_ORACLE, "0x")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,9 +10,10 @@ import pytest
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.enums import Role
+from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE, URGENT_FACTOR
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import FeeTooLowError, TransactionReplacedError, TransactionStatusUnknownError
+from hydra_node.chain.tx.transactions import FeeCapError, TransactionReplacedError, TransactionStatusUnknownError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, stranger_lot
@@ -94,9 +96,9 @@ def test_a_replacement_respects_the_fee_cap(anvil_network: Network, tmp_path: Pa
     with mining_stopped(network):
         sent = submit(sender, gift(receiver))
         offered = sent.latest.fees.limit
-        with pytest.raises(FeeTooLowError, match="gwei"):
-            Sender(network.rpc, wallet, tmp_path, max_fee=offered).cancel(sent.number)
-        eager = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=2 * offered)
+        with pytest.raises(FeeCapError, match="config set max_fee"):
+            Sender(network.rpc, wallet, tmp_path, max_fee=21_000 * offered).cancel(sent.number)
+        eager = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=21_000 * 2 * offered)
         with pytest.raises(TransactionStatusUnknownError):
             eager.send(gift(receiver), timeout=0.5)
         assert offered < sender.outbox.entry(sent.number).latest.fees.limit <= 2 * offered
@@ -110,7 +112,7 @@ def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> 
     """A transaction at the fee cap is not replaced, and is mined when mining resumes."""
     network = anvil_network
     wallet, receiver = network.account().wallet, Wallet.create().address
-    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=3 * GWEI)
+    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0, max_fee=21_000 * 3 * GWEI)
     with mining_stopped(network):
         sent = submit(sender, gift(receiver))
         with pytest.raises(TransactionStatusUnknownError):
@@ -119,6 +121,33 @@ def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> 
         network.rpc.request("anvil_mine", "0x1")
     sender.send(gift(receiver), timeout=10)
     assert balance(network, receiver) == 7
+
+
+@pytest.mark.slow
+def test_a_reveal_outlasts_a_price_that_stops_other_calls(anvil_network: Network, tmp_path: Path) -> None:
+    network = anvil_network
+    wallet, receiver = network.account().wallet, Wallet.create().address
+    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
+    ordinary = replace(gift(receiver), gas=700_000)
+    reveal = replace(ordinary, title="Voting.reveal")
+
+    def set_base_fee(wei: int) -> None:
+        network.rpc.request("anvil_setNextBlockBaseFeePerGas", hex(wei))
+        network.rpc.request("anvil_mine", "0x1")
+
+    try:
+        with mining_stopped(network):
+            stuck = submit(sender, ordinary)
+            network.rpc.request("anvil_dropAllTransactions")
+            set_base_fee(200 * GWEI)
+        with pytest.raises(FeeCapError, match="config set max_fee"):
+            sender.send(replace(ordinary, value=1))
+        sender.send(reveal)
+    finally:
+        set_base_fee(GWEI)
+    assert balance(network, receiver) == 14
+    offered = 700_000 * sender.outbox.entry(stuck.number).latest.fees.limit
+    assert DEFAULT_MAX_FEE < offered <= URGENT_FACTOR * DEFAULT_MAX_FEE
 
 
 def test_canceled_transaction_has_no_effect(anvil_network: Network, tmp_path: Path) -> None:

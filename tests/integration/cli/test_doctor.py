@@ -63,6 +63,7 @@ def test_a_devnet_is_healthy(hydra: Command) -> None:
         "transactions",
         "seeds",
         "clock",
+        "fees",
         "balance",
         "port",
         "peers",

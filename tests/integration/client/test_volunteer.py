@@ -127,7 +127,8 @@ def test_the_start_at_login_passes_to_another_wallet(
     operator: Client, home: Path, log_in: Callable[[], object]
 ) -> None:
     for wallet in ("me", "other"):  # the faucet's three accounts a day would not last for all tests
-        operator.devnet.fund(Client(Config(home=home, wallet=wallet), password=PASSWORD).create_wallet(), 500)
+        config = Config(home=home, wallet=wallet, rpc=operator.devnet.status().shared)
+        operator.devnet.fund(Client(config, password=PASSWORD).create_wallet(), 500)
     command(home, "start", operator.invite(), "--yes", "--at-login", password=PASSWORD)
     command(home, "start", "--wallet", "other", "--yes", password=PASSWORD)
     client = Client(Config.load(home=home, wallet="other"))

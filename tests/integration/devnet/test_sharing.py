@@ -4,14 +4,18 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 import requests
 from eth_account import Account
 
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.pinning import PinnedAdapter
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.client.join_link import JoinLink
 from hydra_node.devnet import faucet, jsonrpc, proxy
@@ -41,6 +45,14 @@ def link(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
         run_in(home, "devnet", "down")
 
 
+def post(link: JoinLink, **request: Any) -> requests.Response:
+    url = urlsplit(link.rpc)
+    with requests.Session() as session:
+        session.trust_env = False
+        session.mount("https://", PinnedAdapter(url.hostname, url.port, hosted.key_in(link.rpc), 1))
+        return session.post(f"https://{url.hostname}:{url.port}", **request)
+
+
 def call(method: str, *params: object) -> dict[str, object]:
     return {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
 
@@ -48,14 +60,14 @@ def call(method: str, *params: object) -> dict[str, object]:
 @pytest.mark.smoke
 def test_unsafe_methods_are_refused_alone_and_in_batches(link: JoinLink) -> None:
     for method in UNSAFE:
-        assert requests.post(link.rpc, json=call(method)).json()["error"]["code"] == -32601
-        assert requests.post(link.rpc, json=[call("eth_chainId"), call(method)]).json()["error"]["code"] == -32600
+        assert post(link, json=call(method)).json()["error"]["code"] == -32601
+        assert post(link, json=[call("eth_chainId"), call(method)]).json()["error"]["code"] == -32600
 
 
 def test_requests_are_bounded(link: JoinLink) -> None:
     rpc = Rpc(link.rpc)
-    assert requests.post(link.rpc, data=b" " * (jsonrpc.MAX_BODY_BYTES + 1)).status_code == 413
-    assert requests.post(link.rpc, json=call("eth_chainId"), headers={"Origin": "https://a.example"}).status_code == 403
+    assert post(link, data=b" " * (jsonrpc.MAX_BODY_BYTES + 1)).status_code == 413
+    assert post(link, json=call("eth_chainId"), headers={"Origin": "https://a.example"}).status_code == 403
     for last in ("latest", hex(10**6)):
         with pytest.raises(RpcError, match="invalid params"):
             rpc.request(
@@ -70,7 +82,7 @@ def test_requests_are_bounded(link: JoinLink) -> None:
 
 
 def refusal(link: JoinLink, method: str, parameter: object) -> str:
-    return requests.post(link.rpc, json=call(method, parameter), timeout=20).json()["error"]["message"]
+    return post(link, json=call(method, parameter), timeout=20).json()["error"]["message"]
 
 
 @pytest.mark.smoke
@@ -111,8 +123,9 @@ def test_join_funds_once_and_overwrites_nothing_unasked(link: JoinLink, tmp_path
     join, config = ("join", link.encode(), "--yes", "--json"), tmp_path / "config.toml"
     first = json.loads(run_in(tmp_path, *join).stdout)
     assert (first["tokens_wei"], first["gas_wei"]) == (faucet.TOKENS, 10**18)
-    config.write_text(own := config.read_text().replace(link.rpc, link.rpc.replace("//", "//me:SECRET@")))
-    assert JoinLink.parse(run_in(tmp_path, "invite").stdout) == replace(link, rpc="")
+    assert JoinLink.parse(run_in(tmp_path, "invite").stdout) == link
+    assert first["address"] in run_in(tmp_path, "wallet", "list", "--json").stdout
+    config.write_text(own := config.read_text().replace(link.rpc, "https://rpc.example"))
     assert "--replace" in run_in(tmp_path, *join).stderr and config.read_text() == own
     assert json.loads(run_in(tmp_path, *join, "--replace").stdout) == first
     assert "100 HYDRA staked" in run_in(tmp_path, "stake", "100 HYDRA", "--role", "trainer", "--yes").stdout

@@ -28,6 +28,7 @@ from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
 from hydra_node.chain.rpc.client import RETRY_SECONDS, Rpc
+from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.transactions import ContractCall, Receipt
 from hydra_node.chain.wallet.keystore import Wallet
@@ -178,7 +179,7 @@ def open_endpoint(url: str, deployment: Deployment, state_dir: Path, patience: f
         private_directory(has_worked.parent)
         has_worked.touch()
     rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or OUTAGE_SECONDS)
-    rpc.treat_as_hosted()
+    rpc.treat_as_public()
     for _ in range(_HEAD_SAMPLES):  # a new process has seen no block by which to recognize a node that lags
         rpc.request("eth_blockNumber")
     return rpc
@@ -190,7 +191,7 @@ def connect(
     wallet: Wallet | None = None,
     state_dir: Path | None = None,
     *,
-    max_fee: int | None = None,
+    max_fee: int = DEFAULT_MAX_FEE,
     patience: float | None = None,
 ) -> ChainClient:
     """Connect to a chain and verify that the contracts are deployed on it.
@@ -201,7 +202,7 @@ def connect(
         wallet: Account that signs transactions.
         state_dir: Directory for the outbox and event store, by default that of the deployment file. Processes that send
             from the same account must share it.
-        max_fee: Fee cap in wei per gas.
+        max_fee: The most wei that one transaction may cost.
         patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
 
     Returns:

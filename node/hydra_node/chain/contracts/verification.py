@@ -1,13 +1,17 @@
 """Verification of a deployment that comes from an untrusted source, and what remains a matter of trust."""
 
+from collections import Counter
 from itertools import pairwise
 from statistics import median_low
 
 from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, Origin
+from hydra_node.chain.enums import Role
+from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import finality_depth
 from hydra_node.chain.rpc.client import Rpc
 
@@ -18,14 +22,26 @@ _DRAND_NETWORK = {"drand_key", "drand_genesis", "drand_period"}
 
 
 def verify(rpc: Rpc, deployment: Deployment) -> None:
-    """Check that this release's code created the contracts, and that only they control each other.
+    """Check a deployment's contracts, as `verify_contracts` does, and that its windows suit the chain.
+
+    Raises:
+        WrongChainError: The endpoint serves another chain.
+        InvalidDeploymentError: A contract is not genuine, events would be hidden, or the windows are too short.
+    """
+    verify_contracts(rpc, deployment)
+    origin = _origin_of(deployment)
+    values = plan.parse_values(origin.parameters)
+    check_window(rpc, int(values["min_window"]))
+
+
+def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
+    """Check that this release's code created the contracts, that only they control each other, and their first block.
 
     The addresses prove the creation code and its arguments. The endpoint is trusted to report the controllers.
 
     Raises:
         WrongChainError: The endpoint serves another chain.
-        InvalidDeploymentError: A contract is missing, of another origin, or has other controllers; or
-            the windows are too short for the chain.
+        InvalidDeploymentError: A contract is missing, of another origin, older than stated, or has other controllers.
     """
     origin = _origin_of(deployment)
     values = plan.parse_values(origin.parameters)
@@ -37,7 +53,6 @@ def verify(rpc: Rpc, deployment: Deployment) -> None:
         raise InvalidDeploymentError(error.what, remedy=_REMEDY) from error
     if deployment.block > rpc.w3.eth.block_number:
         raise InvalidDeploymentError(f"the chain has no block {deployment.block}", remedy=_REMEDY)
-    check_window(rpc, int(values["min_window"]))
     scanned_from = rpc.w3.eth.get_block(deployment.block)["timestamp"]
     for contract in plan.contracts_of(origin.factory, values):
         if not contract.controllers:
@@ -83,12 +98,10 @@ def trusted_parties(client: ChainClient) -> list[str]:
     usual = plan.Parameters(nearest.profile).values(deployer, decimals)
     public = plan.Parameters(plan.Profile.PUBLIC).values(deployer)
 
-    client.history.refresh()
-    weights = validator_weights(client.history).values()
-    present = (
-        f"the largest of {len(weights)} has {max(weights) / sum(weights):.0%}" if weights else "there are none yet"
-    )
-    parties = [f"the validators: whoever has or adds over a third of their stake can take what is in jobs ({present})"]
+    parties = [
+        "the validators: whoever has or adds over a third of their stake can take what is in jobs, "
+        f"your stake included ({_describe_validators(client)})"
+    ]
     if values["token"]:
         parties.append(f"the issuer of the token {values['token']}, whose code is not verified: check that address")
     else:
@@ -107,6 +120,38 @@ def trusted_parties(client: ChainClient) -> list[str]:
     for name in sorted(nearest.overrides.keys() - _ACCOUNTS - _DRAND_NETWORK):
         parties.append(f"the deployer's choice of {values[name]} for {name}, which is usually {usual[name]}")
     return parties
+
+
+def _describe_validators(client: ChainClient) -> str:
+    """Say how the votes are divided, and how they could be without any further deposit."""
+    client.history.refresh()
+    weights = Counter(validator_weights(client.history))
+    waiting = _validator_deposits(client.history) - weights
+    validators = weights.keys() | waiting.keys()
+    if not validators:
+        return "there are none yet"
+    # Each validator's share is taken as if only its own stake matured. Otherwise, deposits that never do would make
+    # the owner of today's votes look small.
+    largest = max((weights[each] + waiting[each]) / (weights.total() + waiting[each]) for each in validators)
+    if not waiting:
+        return f"the largest of {len(validators)} has {largest:.0%}"
+    waiting_share = waiting.total() / (weights.total() + waiting.total())
+    return (
+        f"the largest of {len(validators)} could have {largest:.0%}; "
+        f"{waiting_share:.0%} of all stake has no vote now, but could get one"
+    )
+
+
+def _validator_deposits(history: EventStore) -> Counter[str]:
+    """Return the wei that each validator has in the contract: voting, maturing, lapsed or being withdrawn."""
+    deposits: Counter[str] = Counter()
+    for staked in history.find(events.Staked, role=Role.VALIDATOR):
+        deposits[staked.operator] += staked.amount
+    for withdrawn in history.find(events.Withdrawn, role=Role.VALIDATOR):
+        deposits[withdrawn.operator] -= withdrawn.amount
+    for slashed in history.find(events.Slashed, role=Role.VALIDATOR):
+        deposits[slashed.operator] -= slashed.amount
+    return deposits
 
 
 def _shortest_appeal(values: plan.Values) -> int:

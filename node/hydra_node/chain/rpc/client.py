@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.chain.rpc.schema import FullBlock, parse_full_block
 
@@ -20,13 +21,14 @@ class Rpc:
     Once the chain is known not to be a development chain, reads never go back in time; see `Freshness`.
 
     Args:
-        url: One HTTP(S) URL, or several separated by commas in order of preference.
+        url: One HTTP(S) URL, or several separated by commas in order of preference, or a hosted network's URL.
         chain_id: Expected chain ID, verified when `chain_id` is first read. Failover skips endpoints of other chains.
         retry_timeout: Total seconds for which a request is retried.
         timeout: Maximum seconds that one attempt waits for the endpoint.
 
     Attributes:
         name: The URLs without credentials, paths and queries.
+        host_key: The public key that authenticates a hosted network's answers. None for any other endpoint.
         outages: The retry policy, which starts with a patience of `retry_timeout`.
         w3: The `Web3` instance. Its requests raise the same errors as `request`. Blocks and receipts contain only the
             fields that Hydra reads; `request` returns them in full.
@@ -40,6 +42,7 @@ class Rpc:
     ) -> None:
         from hydra_node.chain.rpc.provider import FailoverProvider, create_web3
 
+        self.host_key = hosted.key_in(url)
         self._provider = FailoverProvider(url, chain_id, retry_timeout, timeout)
         self.name = self._provider.name
         self.outages = self._provider.outages
@@ -70,11 +73,11 @@ class Rpc:
     @property
     def is_local(self) -> bool:
         """Whether this is a development chain, which has a single node and can be reset or rolled back."""
-        return self.chain_id in LOCAL_CHAINS and not self._provider.is_hosted
+        return self.chain_id in LOCAL_CHAINS and not self._provider.is_public
 
-    def treat_as_hosted(self) -> None:
+    def treat_as_public(self) -> None:
         """Expect nodes that lag, and no rollbacks, even if the chain has the ID of a development chain."""
-        self._provider.is_hosted = True
+        self._provider.is_public = True
 
     def observe(self, block: int) -> None:
         """Make all later reads at least as new as a block whose receipts or events the caller has seen."""

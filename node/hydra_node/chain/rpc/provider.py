@@ -325,7 +325,7 @@ class FailoverProvider(JSONBaseProvider):
         self.outages = Outages(self.name, retry_timeout)
         self.freshness = Freshness()
         self.chain_id = chain_id
-        self.is_hosted = False
+        self.is_public = False
         self._timeout = timeout
         self._lock = threading.Lock()
         self._endpoints = EndpointPool.create(len(urls), chain_id)
@@ -365,7 +365,7 @@ class FailoverProvider(JSONBaseProvider):
         ask = partial(self._http[index].attempt, timeout=min(request.timeout, self._timeout))
         try:
             # A development chain has one node, and a lower head means that it was rolled back.
-            if self.chain_id is None or (self.chain_id in LOCAL_CHAINS and not self.is_hosted):
+            if self.chain_id is None or (self.chain_id in LOCAL_CHAINS and not self.is_public):
                 result = ask(request.method, request.params)
             else:
                 result = self.freshness.request(ask, request.method, request.params)

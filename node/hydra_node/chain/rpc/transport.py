@@ -9,6 +9,7 @@ import logging
 import threading
 import time
 from contextvars import ContextVar
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
@@ -19,7 +20,9 @@ import urllib3
 from requests.adapters import HTTPAdapter
 from web3 import Web3
 
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError
+from hydra_node.chain.rpc.pinning import PinnedAdapter
 from hydra_node.chain.rpc.schema import parse_result
 from hydra_node.errors import HydraError
 
@@ -41,6 +44,9 @@ class HttpEndpoint:
 
     def __init__(self, url: str) -> None:
         self.name = _redact(url)
+        self._host_key = hosted.key_in(url)
+        if self._host_key is not None:
+            url = f"https://{url.rpartition('@')[2]}"
         parts = _split(url)
         if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
             raise HydraError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
@@ -49,6 +55,10 @@ class HttpEndpoint:
         self._local = threading.local()
         # Shared, or each of a daemon's hundreds of threads would keep a connection open.
         self._connections = HTTPAdapter(pool_maxsize=IDLE_CONNECTIONS)
+        if self._host_key is not None:
+            self._connections = PinnedAdapter(self._host, parts.port, self._host_key, IDLE_CONNECTIONS)
+        # HTTP_PROXY applies neither to a local chain nor to a host, whose peers are also reached directly.
+        self._is_direct = self._host in _LOOPBACK or self._host_key is not None
         self._ids = itertools.count(1)
 
     def attempt(self, method: str, params: Any, timeout: float) -> Any:
@@ -69,7 +79,7 @@ class HttpEndpoint:
 
     def _proxy(self) -> str:
         """Return the proxy that HTTP_PROXY or the system's settings select, without its credentials, or ""."""
-        if self._host in _LOOPBACK:
+        if self._is_direct:
             return ""
         proxies = requests.utils.get_environ_proxies(self._url)
         return _redact(requests.utils.select_proxy(self._url, proxies) or "")
@@ -98,12 +108,13 @@ class HttpEndpoint:
             self._local.session = requests.Session()
             for scheme in ("http://", "https://"):
                 self._local.session.mount(scheme, self._connections)
-            self._local.session.trust_env = self._host not in _LOOPBACK  # ignore HTTP_PROXY for a local chain
+            self._local.session.trust_env = not self._is_direct
             self._local.session.headers["Content-Type"] = "application/json"
         deadline = time.monotonic() + timeout
         token = _in_request.set(True)
         try:
-            with self._local.session.post(self._url, body, timeout=timeout, stream=True) as response:
+            post = partial(self._local.session.post, allow_redirects=self._host_key is None)
+            with post(self._url, body, timeout=timeout, stream=True) as response:
                 if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
                     raise NoResponseError("HTTP status 429", arrived=False, retry_after=_retry_after(response))
                 return response.status_code, _read(response, deadline)
@@ -117,6 +128,8 @@ class HttpEndpoint:
         if isinstance(error, requests.Timeout | urllib3.exceptions.ReadTimeoutError):
             return NoResponseError("timeout", timed_out=True)
         if isinstance(error, requests.exceptions.SSLError):
+            if self._host_key is not None:
+                return NoResponseError("the server did not prove that it has the key in the network's link")
             return NoResponseError("the TLS handshake or certificate check failed")
         if "NameResolutionError" in repr(error):
             return NoResponseError(f"cannot resolve host {self._host!r}", arrived=False)

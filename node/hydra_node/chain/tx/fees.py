@@ -22,6 +22,32 @@ _GAS_PER_BYTE = 16
 _GAS_PER_ZERO_BYTE = 4
 _MARGIN = 2  # a rollup's charges follow the price of another chain
 
+DEFAULT_MAX_FEE = 2 * 10**16
+"""The most wei that one transaction may cost, unless the user sets another cap."""
+URGENT_FACTOR = 10
+_URGENT_CALLS = frozenset(
+    {
+        "Voting.report",
+        "Voting.commit",
+        "Voting.reveal",
+        "Settlements.advance",
+        "Settlements.appeal",
+        "StakeManager.renew",
+        "TrainingRegistry.certify",
+        "TrainingRegistry.accuse",
+        "SubmissionRegistry.reveal",
+    }
+)
+
+
+def fee_cap(title: str, max_fee: int) -> int:
+    """Return the most wei that the call with this title may cost under the user's `max_fee`.
+
+    Missing the deadline of an urgent call loses a bond, pay or votes, or lets a false result stand. Under a single cap,
+    a node would accept a duty just below it, and fail that duty after the slightest rise of the price.
+    """
+    return max_fee * URGENT_FACTOR if title in _URGENT_CALLS else max_fee
+
 
 @dataclass(frozen=True, slots=True)
 class Fees:
@@ -58,6 +84,14 @@ def market_fees(rpc: Rpc) -> Fees:
         tip = rpc.w3.eth.gas_price - base
     tip = max(tip, 1)  # rollups suggest zero, which the pools of most clients refuse
     return Fees(limit=2 * base + tip, tip=tip)
+
+
+def current_price(market: Fees) -> int:
+    """Return the wei per gas that `market_fees` would pay now, without their room for a higher base fee."""
+    if market.tip is None:
+        return market.limit
+    base = (market.limit - market.tip) // 2
+    return base + market.tip
 
 
 def data_gas(rpc: Rpc, sender: str, data: bytes) -> int:

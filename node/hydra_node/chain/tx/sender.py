@@ -22,20 +22,28 @@ from eth_utils.address import to_checksum_address
 from filelock import FileLock, Timeout
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.amounts import format_gas_price
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.outages import Outages
-from hydra_node.chain.tx.fees import TRANSFER_GAS, Fees, data_fee, data_gas, market_fees
+from hydra_node.chain.tx.fees import (
+    DEFAULT_MAX_FEE,
+    TRANSFER_GAS,
+    Fees,
+    current_price,
+    data_fee,
+    data_gas,
+    fee_cap,
+    market_fees,
+)
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, cleaning_up
 from hydra_node.chain.tx.tracking import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
     ContractCall,
-    FeeTooLowError,
+    FeeCapError,
     InsufficientFundsError,
     Receipt,
     TransactionRejectedError,
@@ -150,11 +158,11 @@ class Sender:
 
     Args:
         rpc: Connection to the chain.
-        wallet: Account that signs.
+        wallet: Wallet that signs. On a hosted network, its account for that host signs instead.
         state_dir: Directory for the outbox and lock files.
         bump_seconds: Seconds before a pending transaction is replaced with higher fees.
         bump_blocks: Blocks that must also pass before it is replaced.
-        max_fee: Fee cap in wei per gas.
+        max_fee: The most wei that one transaction may cost; see `fee_cap`.
         finality: Confirmations after which a transaction is final. The default depends on the chain.
     """
 
@@ -166,10 +174,14 @@ class Sender:
         *,
         bump_seconds: float = BUMP_SECONDS,
         bump_blocks: int = BUMP_BLOCKS,
-        max_fee: int | None = None,
+        max_fee: int = DEFAULT_MAX_FEE,
         finality: int | None = None,
     ) -> None:
         self._rpc = rpc
+        # A host can claim any chain ID and invent any state, so it could have anything signed. All signatures come
+        # from `self.wallet`, also those of messages, and so none is by an account that holds something elsewhere.
+        if rpc.host_key is not None:
+            wallet = wallet.for_host(rpc.host_key)
         self.wallet = wallet
         self.address = wallet.address
         self._bump_seconds = bump_seconds
@@ -299,17 +311,16 @@ class Sender:
 
         Raises:
             InsufficientFundsError: The account cannot pay for it. Nothing was signed.
+            FeeCapError: It would cost more than the cap. Nothing was signed.
         """
         # These requests come before the lock, so that a slow endpoint holds up the account's other senders less.
         call = self._with_data_gas(call)
-        fees = market_fees(self._rpc)
-        if self._max_fee is not None:
-            fees = fees.capped(self._max_fee)
+        market = market_fees(self._rpc)
 
         with self._locked():  # no other thread or process may decide about the same call, or take the same nonce
             entry = self._find_earlier(call, key)
             if entry is None:
-                self._require_funds(call, fees)
+                fees = self._affordable_fees(call, market)
                 nonce = next_nonce(self._rpc, self.address, self.outbox)
                 signed = self._sign(call, nonce, fees)
                 if is_abandoned.get()():
@@ -353,7 +364,7 @@ class Sender:
 
         Raises:
             HydraError: The transaction is not pending.
-            FeeTooLowError: The replacement would exceed the fee cap.
+            FeeCapError: The replacement would exceed the fee cap.
         """
         with self._locked():
             entry = self.outbox.entry(number)
@@ -382,12 +393,18 @@ class Sender:
         gas = call.gas + data_gas(self._rpc, self.address, call.data)
         return replace(call, gas=min(gas, MAX_TRANSACTION_GAS))
 
-    def _require_funds(self, call: ContractCall, fees: Fees) -> None:
-        """Check the balance before signing, after which a rejection can no longer be trusted."""
+    def _affordable_fees(self, call: ContractCall, market: Fees) -> Fees:
+        """Return fees within the cap and the balance. After signing, a rejection could no longer be trusted."""
         assert call.gas is not None
-        cost = call.value + call.gas * fees.limit + data_fee(self._rpc, call.data)
-        if self._rpc.balance_of(self.address) < cost:
+        cap = fee_cap(call.title, self._max_fee)
+        surcharge = data_fee(self._rpc, call.data)
+        cost = call.gas * current_price(market) + surcharge
+        if cost > cap:  # an offer below the price would hold up every later nonce, those of urgent calls too
+            raise FeeCapError(call.title, cost, cap)
+        fees = market.capped((cap - surcharge) // call.gas)
+        if self._rpc.balance_of(self.address) < call.value + call.gas * fees.limit + surcharge:
             raise InsufficientFundsError(self._rpc.chain_id, self.address, call.title)
+        return fees
 
     def _wait_for(self, number: int, timeout: float) -> Receipt:
         deadline = time.monotonic() + timeout
@@ -459,21 +476,23 @@ class Sender:
                 return  # another caller has just replaced it
             try:
                 self._replace(entry, cancels=cancels)
-            except FeeTooLowError as error:
+            except FeeCapError as error:
                 self.outbox.set_reason(entry.number, str(error))
 
     def _replace(self, entry: OutboxEntry, *, cancels: bool) -> None:
         """Sign and broadcast another attempt with the same nonce and higher fees. Needs the account lock."""
-        fees = entry.latest.fees.bumped(market_fees(self._rpc))
-        if self._max_fee is not None and fees.limit > self._max_fee:
-            raise FeeTooLowError(
-                f"replacing {entry.call.title} costs {format_gas_price(fees.limit)}",
-                expected=f"at most {format_gas_price(self._max_fee)}",
-                remedy="raise the cap with HYDRA_MAX_FEE, or wait",
-            )
         call = entry.call
         if cancels:
             call = self._with_data_gas(ContractCall(call.title, self.address, b"", gas=TRANSFER_GAS))
+        assert call.gas is not None
+        # Nonces are mined in order, so a transaction is as urgent as any that waits behind it.
+        behind = [each for each in self.outbox.unsettled() if each.nonce > entry.nonce]
+        cap = max(fee_cap(each.call.title, self._max_fee) for each in (entry, *behind))
+        surcharge = data_fee(self._rpc, call.data)
+        highest_price = (cap - surcharge) // call.gas
+        fees = entry.latest.fees.bumped(market_fees(self._rpc).capped(highest_price))
+        if fees.limit > highest_price:
+            raise FeeCapError(f"replacing {call.title}", call.gas * fees.limit + surcharge, cap)
         # Saved first: if a crash lost the hash of an attempt that is then mined, the tracker would take it for another
         # sender's transaction, and the caller would pay again.
         self.outbox.add_attempt(entry.number, replace(self._sign(call, entry.nonce, fees), cancels=cancels))

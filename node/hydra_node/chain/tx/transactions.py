@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from eth_utils.address import to_checksum_address
 
+from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
@@ -56,8 +57,16 @@ class TransactionReplacedError(HydraError):
     """The transaction will never be mined: it was canceled, or another one used its nonce."""
 
 
-class FeeTooLowError(HydraError):
-    """Replacing a stuck transaction would exceed the fee cap."""
+class FeeCapError(TransactionRejectedError):
+    """A transaction, or the replacement of a stuck one, would cost more wei than its cap."""
+
+    def __init__(self, title: str, cost: int, cap: int) -> None:
+        super().__init__(
+            f"{title} could cost {format_coin(cost, 'up')} in fees",
+            expected=f"at most {format_coin(cap)}",
+            remedy="wait for cheaper gas; or, if you trust the endpoint's price, raise the cap and start again: "
+            f'hydra-node config set max_fee "{format_coin(2 * cost, "up")}"',
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,13 @@ import contextlib
 import json
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from pathlib import Path
 from typing import Any, NoReturn, Self, cast
 
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from eth_account import Account
 from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from eth_account.messages import encode_defunct, encode_typed_data
@@ -27,6 +29,7 @@ from hydra_node.system.filesystem import create_private, private_directory
 MAX_INDEX = 2**31 - 1
 MAX_KEYSTORE = 64 * 1024
 MAX_SECRET_FILE = 4096
+_HOSTED_ACCOUNT = b"hydra-hosted-account/1:"  # changing it would lose every account on a hosted network
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 
 
@@ -84,6 +87,15 @@ class Wallet:
         if account is None:
             raise InvalidWalletError("this is not a private key", expected="32 bytes or 64 hex digits")
         return cls(account.address, account)
+
+    def for_host(self, host_key: bytes) -> Self:
+        """Return this wallet's account on a hosted network. It is derived, so the wallet's file restores it too.
+
+        Args:
+            host_key: The host's 32-byte public key.
+        """
+        derivation = HKDF(SHA256(), length=32, salt=None, info=_HOSTED_ACCOUNT + host_key)
+        return replace(self.from_key(derivation.derive(bytes(self._account.key))), name=self.name)
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> bytes:
         """Sign and encode a transaction.

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import parse_gas_price
+from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.deployment import Deployment
 from hydra_node.cli.console.output import Output
 from hydra_node.client import config as settings
@@ -32,7 +32,7 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "bootstrap": lambda peers: [PeerAddress.parse(each) for each in peers.split()],
     "listen": parse_listen,
     "ipfs_api": check_api_address,
-    "max_fee": parse_gas_price,
+    "max_fee": parse_max_fee,
     "web": parse_listen,
     "log": settings.check_log_level,
     **{name: partial(limits.parse, name) for name in limits.NAMES},

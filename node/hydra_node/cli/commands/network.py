@@ -47,29 +47,22 @@ def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
     return changed
 
 
-def invite(
-    public_rpc: Annotated[str, typer.Option(help="JSON-RPC URL to put in the link, even with an API key.")] = "",
-    *,
-    chain: ChainOptions,
-    bootstrap: BootstrapOption = [],
-    output: Output,
-) -> None:
+def invite(*, chain: ChainOptions, bootstrap: BootstrapOption = [], output: Output) -> None:
     """Print a link with which others can join this network.
 
-    The link holds the deployment and bootstrap peers. Your RPC URL is included only if it is a bare IP address
-    and port, which cannot contain an API key.
+    The link holds the deployment and bootstrap peers. That of a shared devnet also holds its host's address and key.
 
     Example: hydra-node invite
     """
-    link = open_client(output, chain, bootstrap=bootstrap).invite(public_rpc=public_rpc)
+    link = open_client(output, chain, bootstrap=bootstrap).invite()
     if not JoinLink.parse(link).rpc:
-        typer.echo("your RPC URL is left out: others must join with --rpc URL, unless you pass --public-rpc", err=True)
+        typer.echo("the link holds no endpoint: others join with their own, by --rpc URL", err=True)
     output.event("invite", link, link=link)
 
 
 def join(
     link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
-    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
+    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, for a network on a public chain.")] = "",
     replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
     *,
     account: UnlockOptions,

@@ -17,8 +17,8 @@ SHOWN_MESSAGES = 3
 
 def start(
     link: Annotated[str, typer.Argument(help="A link from `hydra-node invite`. Default: the current network.")] = "",
-    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, to use instead of the link's.")] = "",
-    stake: Annotated[str, typer.Option(help="Total stake to reach. Default: what a few jobs need.")] = "",
+    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, for a network on a public chain.")] = "",
+    stake: Annotated[str, typer.Option(help="Total stake. Default, for HYDRA only: what a few jobs need.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
     at_login: Annotated[
         bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: ask on a terminal.")

@@ -7,9 +7,10 @@ from typing import Annotated
 import msgspec
 import typer
 
-from hydra_node.chain.wallet.keystore import InvalidWalletError, read_secret
+from hydra_node.chain.wallet.keystore import InvalidWalletError, Wallet, read_secret
 from hydra_node.cli.console.client_options import KeystoreOptions, PasswordFileOption, open_client
 from hydra_node.cli.console.output import Output
+from hydra_node.client.session import Session
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
@@ -23,20 +24,29 @@ def new(
     """
     session = open_client(output, keystore, password_file=password_file).session
     session.wallets.check_free(name)
-    address = session.wallets.new(name, session.password(is_new=True)).address
-    output.event("wallet", f"{name}: {address}", name=name, address=address)
+    _show(session, name, session.wallets.new(name, session.password(is_new=True)), output)
+
+
+def _show(session: Session, name: str, wallet: Wallet, output: Output) -> None:
+    address = session.record_address(wallet)
+    text = f"{name}: {address}"
+    if address != wallet.address:
+        text += f" on this shared devnet, and {wallet.address} on public chains"
+    output.event("wallet", text, name=name, address=address)
 
 
 def list_(keystore: KeystoreOptions, output: Output) -> None:
-    """List the wallets in the keystore.
+    """List the wallets in the keystore, with their addresses on the current network.
 
     Example: hydra-node wallet list --json
     """
-    store = open_client(output, keystore).session.wallets
-    entries = store.list()
-    rows = [(entry.name, entry.address, entry.path) for entry in entries]
+    session = open_client(output, keystore).session
+    store = session.wallets
+    rows = [(entry.name, session.known_address(entry), entry.path) for entry in store.list()]
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
     output.table("wallets", ("name", "address", "file"), rows, empty)
+    if session.host_key is not None:
+        output.note("these addresses are for this shared devnet only; to add one: hydra-node balance --wallet NAME")
     for path in store.list_corrupt():
         sys.stderr.write(f"{path} is not a valid keystore\n")
 
@@ -88,4 +98,4 @@ def import_(
         wallet = store.import_mnemonic(name, secret, password, index=account)
     else:
         wallet = store.import_key(name, secret.strip(), password)
-    output.event("wallet", f"{name}: {wallet.address}", name=name, address=wallet.address)
+    _show(session, name, wallet, output)

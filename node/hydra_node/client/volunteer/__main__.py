@@ -55,7 +55,7 @@ class Service:
         try:
             apply_priority(self.home)
             file = password_file or Config.load(home=self.home).password_file
-            password = read_password(file) if file else saved_password.load(self.enrollment.address)
+            password = read_password(file) if file else saved_password.load(self.enrollment.keyring_entry)
         except HydraError as error:  # trying again could open the keyring's dialog over and over
             self._publish(State.STOPPED, str(error))
             return

@@ -20,6 +20,8 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     """The wallet that volunteers, and its options.
 
     Attributes:
+        address: The wallet's address on this network.
+        keyring_entry: The address in the wallet's file, under which its password is saved for all networks.
         escrow: The address of that contract, by which `start` notices that the trainer runs on an earlier network.
         min_pay_wei: As `min_pay` in `TrainerOptions`.
         variables: The settings that were not from the configuration file, as environment variables.
@@ -27,6 +29,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
 
     wallet: str
     address: str
+    keyring_entry: str
     escrow: str
     min_pay_wei: int | None
     variables: dict[str, str]

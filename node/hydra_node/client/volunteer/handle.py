@@ -99,7 +99,7 @@ class Volunteer:
         if enrollment is None or enrollment.address != session.address:
             raise HydraError("this wallet does not volunteer yet", remedy="run: hydra-node volunteer start")
         if not lasting_password_file(session.config):
-            saved_password.save(session.address, onboarding.verified_password(session))
+            saved_password.save(enrollment.keyring_entry, onboarding.verified_password(session))
         command = onboarding.service_command(self._home)
         entry.install(command)
         session.note(f"the trainer will start at login, through {entry}; to undo that: hydra-node volunteer stop")
@@ -177,8 +177,7 @@ class Volunteer:
         """Return what the keystore's wallets have earned by training, newest job first. This needs no password."""
         history = self._session.reader.history
         history.refresh()
-        wallets = {each.address: each.name for each in self._session.wallets.list()}
-        return earnings_of(history, wallets, activity.read_all(self._home))
+        return earnings_of(history, self._session.wallet_names(), activity.read_all(self._home))
 
     def _login_entry(self) -> autostart.LoginEntry:
         # Each home has its own, so that trying out another network leaves the first one's in place.

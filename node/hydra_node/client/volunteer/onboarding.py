@@ -52,7 +52,8 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
 
     enrollment = Enrollment(
         wallet=wallet.name,
-        address=wallet.address,
+        address=session.address,
+        keyring_entry=wallet.address,
         escrow=session.reader.escrow.address,
         min_pay_wei=least_pay,
         variables=unsaved_settings(session),
@@ -82,7 +83,7 @@ def verified_password(session: Session) -> Password:
     """Return the password that unlocks the wallet, without asking if the keyring has it. Raises HydraError."""
     if session.given_password is None and session.config.password_file is None:
         with contextlib.suppress(HydraError):  # there is none, or it is out of date
-            saved = saved_password.load(session.address)
+            saved = saved_password.load(session.wallet_file.address)
             session.wallets.load(session.wallet_name, saved)
             return saved
     session.unlock()
@@ -92,7 +93,7 @@ def verified_password(session: Session) -> Password:
 def _save_for_login(session: Session, password: Password) -> None:
     """Keep the start at login working, since it may have been set up with another wallet or a password file."""
     try:
-        saved_password.save(session.address, password)
+        saved_password.save(session.wallet_file.address, password)
     except HydraError as error:  # as over SSH, from where the trainer must still start
         session.note(f"warning: the trainer may not start at the next login: {error}")
     else:
@@ -115,6 +116,13 @@ def _stake(session: Session, wanted: Amount) -> int:
     if needed < client.training.min_trainer_stake():
         expected = f"about {client.currency.format(usual, 'up')}"
         raise InvalidOptionError("no job accepts so small a stake", expected=expected, remedy="raise --stake")
+    if wanted == "" and _has_outside_token(session) and client.stakes.stake_of(Role.TRAINER, session.address) < needed:
+        # The default follows from the deployment's parameters, so a link's author would choose how much is at risk.
+        raise InvalidOptionError(
+            f"there is no default stake in {client.currency.symbol}, which also exists outside this network",
+            remedy="pass --stake with what you would entrust to its validators; "
+            f"jobs here usually ask for {client.currency.format(usual, 'up')}",
+        )
     _wait_for_funds(session, needed)
     account = client.stakes.account_of(Role.TRAINER, session.address)
     if account.active >= needed:
@@ -130,6 +138,12 @@ def _stake(session: Session, wanted: Amount) -> int:
     added = stake_up_to(signer, total - account.allocated)
     session.report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
     return total
+
+
+def _has_outside_token(session: Session) -> bool:
+    """Return whether the network pays in an existing token, which the wallet may hold for other purposes."""
+    origin = session.reader.deployment.origin
+    return session.host_key is None and origin is not None and bool(origin.parameters.get("token"))
 
 
 def _holdings(session: Session) -> int:

@@ -7,16 +7,14 @@ page keeps it in the storage of its own origin, and sends it in a header, which 
 
 import asyncio
 import hmac
-from collections.abc import Sequence
+from collections.abc import Callable, Container
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum, auto
-from pathlib import Path
 from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
 
-from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.review import display
 from hydra_node.roles.sponsor.review.delivery import Delivery
@@ -48,10 +46,10 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True)
 class ReviewDesk:
-    """Serves the campaigns whose sponsor has a wallet in `keystores`. Without a `key`, it refuses everybody."""
+    """Serves the campaigns whose sponsor is among the local `wallets`. Without a `key`, it refuses everybody."""
 
     ledger: Ledger
-    keystores: Sequence[Path]
+    wallets: Callable[[], Container[str]]
     key: str = field(repr=False)
 
     def routes(self) -> list[web.RouteDef]:
@@ -88,8 +86,7 @@ class ReviewDesk:
         delivery = self.ledger.delivery(campaign)
         if delivery is None:
             raise web.HTTPNotFound(text=f"To fetch the data first, run: hydra-node campaign review {campaign}")
-        wallets = {entry.address for folder in self.keystores for entry in WalletStore(folder).list()}
-        if delivery.sponsor not in wallets:
+        if delivery.sponsor not in self.wallets():
             raise web.HTTPForbidden(text="Only a campaign's sponsor can review it.")
         return delivery
 

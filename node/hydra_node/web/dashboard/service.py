@@ -5,6 +5,7 @@ import contextlib
 import ipaddress
 import secrets
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.rpc.client import RETRY_SECONDS
@@ -41,7 +42,7 @@ def run_dashboard(
     secret = password or secrets.token_urlsafe(24)
     review_key = "" if password else secrets.token_urlsafe(24)
     session = client.session
-    wallets = list(keystores) or [session.keystore]
+    wallets = partial(session.wallet_names, keystores)
     home = session.config.home
     chain = session.connect(signing=False, daemon=True)
     reviews = ReviewDesk(Ledger.of(home, chain), wallets, review_key)

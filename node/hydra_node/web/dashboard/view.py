@@ -1,6 +1,6 @@
 """The state of the chain from which pages are built."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -11,7 +11,6 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.chain.wallet.keystore import WalletStore
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor import evaluations
 from hydra_node.roles.sponsor.outcome import records
@@ -46,12 +45,14 @@ class ChainView:
 
 
 class Watcher:
-    """Follows the chain for the dashboard. `keystores` contain the local wallets, and `home` the evaluations."""
+    """Follows the chain for the dashboard. `wallets` names the local wallets by address; `home` has the evaluations."""
 
-    def __init__(self, client: ChainClient, ipfs: IpfsClient, keystores: Sequence[Path], home: Path) -> None:
+    def __init__(
+        self, client: ChainClient, ipfs: IpfsClient, wallets: Callable[[], dict[str, str]], home: Path
+    ) -> None:
         self._home = home
         self._client = client
-        self._keystores = keystores
+        self._wallets = wallets
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
         self._viewed = DocumentCache(ipfs)
@@ -75,5 +76,5 @@ class Watcher:
             load=self._listed.load if overview else self._viewed.load,
             evaluation_of=partial(evaluations.load, self._home),
             outcome_of=partial(records.load_outcome, self._home),
-            wallets={entry.address: entry.name for folder in self._keystores for entry in WalletStore(folder).list()},
+            wallets=self._wallets(),
         )

@@ -7,6 +7,8 @@ import aiohttp
 import pytest
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.client.client import Client
+from hydra_node.client.config import Config
 from hydra_node.roles.sponsor.review.ledger import Ledger
 from hydra_node.web.dashboard.reviews import KEY_HEADER, ReviewDesk
 from hydra_node.web.dashboard.server import Dashboard
@@ -30,7 +32,8 @@ async def test_who_can_see_sealed_data_and_drop_it(tmp_path: Path, case: str) ->
     rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a sealed text"}])
     ledger = Ledger(tmp_path / "ledger")
     ledger.add_delivery(deliver(rows, ".", sponsor=sponsor, sealed=True))
-    desk = ReviewDesk(ledger, [tmp_path / keystore], key)
+    session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
+    desk = ReviewDesk(ledger, session.wallet_names, key)
     async with Dashboard(MagicMock(), MagicMock(), MagicMock(), desk, "secret").running("127.0.0.1", 0) as port:
         url = f"http://127.0.0.1:{port}"
         cookies = aiohttp.CookieJar(unsafe=True)  # the default jar ignores cookies from IP addresses
