@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, cast
 
 from rich.filesize import decimal
 
+from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -48,7 +49,7 @@ from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.sponsor import phones
-from hydra_node.roles.sponsor.assurance import MIN_TRAINERS_TO_BOUND_A_LIE, PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.assurance import PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.links import Links
 from hydra_node.roles.sponsor.options import AUDIT_RATE, check_overrides
@@ -498,10 +499,12 @@ def describe_trust(spec: TrainingSpec, trainers: Sequence[str]) -> dict[str, str
         return lines
     if spec.local:
         lines["risk"] = "with local steps, a single false update can plant a backdoor, however many trainers there are"
-    elif spec.min_trainers < MIN_TRAINERS_TO_BOUND_A_LIE:
+    elif not spec.clip or not spec.max_grad_norm:
+        lines["risk"] = "with clip or max_grad_norm set to 0, a single false update can outweigh all others in its step"
+    elif spec.min_trainers < MIN_COMPARED:
         lines["risk"] = (
-            f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound the harm of a single "
-            f"false update; that takes --min-trainers {MIN_TRAINERS_TO_BOUND_A_LIE}"
+            f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound a false update by "
+            f"comparing it with the others; that takes --min-trainers {MIN_COMPARED}"
         )
     return lines
 

@@ -6,9 +6,6 @@ every step, or the sponsor's choice of trainers, protects the model.
 
 from enum import Enum
 
-MIN_TRAINERS_TO_BOUND_A_LIE = 8
-"""With fewer trainers, one contribution of an ordinary norm is too large a part of a step."""
-
 
 class Assurance(Enum):
     """The strongest reason to believe that a model contains no false update."""

@@ -2,9 +2,10 @@
 
 import pytest
 
+from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.client.job_creation import describe_trust
 from hydra_node.protocol.settlements import SettlementDocument
-from hydra_node.roles.sponsor.assurance import CARD_WORDING, MIN_TRAINERS_TO_BOUND_A_LIE, PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.assurance import CARD_WORDING, PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.export import was_fully_replayed
 from tests.support.training.digits import digits_spec
 
@@ -37,10 +38,11 @@ def test_a_certified_false_step_refutes_a_full_replay() -> None:
 
 def test_a_plan_says_when_nothing_bounds_a_lie() -> None:
     def risk(trainers: int, audit_rate: float = 0.05, **fields: object) -> str:
-        spec = digits_spec(min_trainers=trainers, audit_rate=audit_rate, global_batch=256, **fields)
+        spec = digits_spec(min_trainers=trainers, audit_rate=audit_rate, global_batch=256, max_grad_norm=1, **fields)
         return describe_trust(spec, []).get("risk", "")
 
-    assert "too few" in risk(MIN_TRAINERS_TO_BOUND_A_LIE - 1)
-    assert "local steps" in risk(MIN_TRAINERS_TO_BOUND_A_LIE, local={"steps": 2})
-    assert not risk(MIN_TRAINERS_TO_BOUND_A_LIE)
+    assert "too few" in risk(MIN_COMPARED - 1)
+    assert "local steps" in risk(MIN_COMPARED, local={"steps": 2})
+    assert "clip" in risk(MIN_COMPARED, clip=0)
+    assert not risk(MIN_COMPARED)
     assert not risk(1, audit_rate=1)
