@@ -122,7 +122,7 @@ def holdings(world: World) -> tuple[int, int]:
     return ann.token.balance_of(ann.address), world.rpc.balance_of(ann.address)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_lying_host_gets_only_what_it_gave(
     world: World, trap: Deployment, config: Config, outcome: Callable[..., None]
 ) -> None:
