@@ -117,7 +117,8 @@ class Defaults:
     """Hyperparameters for a kind of job.
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
-    applies up to MIN_STEPS and then falls with the square root of the number of steps.
+    applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
+    typical L2 norm of one sample's gradient, where that is known.
     """
 
     epochs: float
@@ -125,7 +126,7 @@ class Defaults:
     lr: float
     max_validation: int
     short_job_lr: float = 0.0
-    max_grad_norm: float = 1.0
+    sample_grad_norm: float = math.inf
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -186,9 +187,7 @@ def mlp_defaults(features: int) -> Defaults:
     # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
     # 1 / sqrt(features). At the usual rate, a short job on a narrow table would leave them almost as they were.
     short_job_lr = min(0.03, 0.1 / math.sqrt(features))
-    # A leader can leave out all others, and then only this limit bounds its lie. It must be near the norm of an honest
-    # gradient, which is 0.1 to 0.6 here. AdamW ignores the scale, so clipping honest gradients too costs little.
-    return replace(FROM_SCRATCH, short_job_lr=short_job_lr, max_grad_norm=0.25)
+    return replace(FROM_SCRATCH, short_job_lr=short_job_lr, sample_grad_norm=4.0)
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
@@ -236,9 +235,12 @@ def schedule(
     lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
     warmup = min(steps // 10, 500)
+    # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
+    # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
+    max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
     return {
         "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
-        "max_grad_norm": defaults.max_grad_norm,
+        "max_grad_norm": max_grad_norm,
         "global_batch": batch,
         "steps": steps,
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
