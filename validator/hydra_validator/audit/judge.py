@@ -22,6 +22,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.accusation_outcome import convictions
+from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.system import filesystem
@@ -169,14 +170,36 @@ class TrainingJudge(Judge):
         except ContentNotFoundError:
             return Opinion.WITHHELD
         except (CouldNotCheckError, InsufficientMemoryError, UnsuitableJobError) as error:
-            if isinstance(error, CouldNotCheckError) and proposal.result.penalties:
-                raise  # a captured committee could slash anybody with evidence that nobody can replay
+            needs_replay = any(reports.hears(accused.number) for accused in round_.accusations)
+            if needs_replay and not isinstance(error, UnsuitableJobError):
+                raise  # a captured committee could hide any lie behind evidence that nobody can replay
+            if not needs_replay and not by_jury:
+                opinion = await self._check_without_model(round_, reports, proposal.result)
+                if opinion.warrants_appeal:
+                    return opinion
             self._report(Notice(f"could check only the pay: {error}", Topic.INPUT_MISSING))
             return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.UNKNOWN
         if await self._publish(theirs, pay) != proposal.result:
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
             return Opinion.UNKNOWN if by_jury and proposal.result.total == sum(pay.values()) else Opinion.FALSE
         return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.HOLDS
+
+    async def _check_without_model(self, round_: TrainingRound, vote: Reports, result: Result) -> Opinion:
+        """Check the penalties and the document of a result that hears no accusation, but believe its model.
+
+        A true root is not enough. Trainers claim with the document, and the next round continues from it.
+        """
+        bench = await self._load()
+        try:
+            document = await bench.transfer(lambda: settlements.fetch(self.services.host.ipfs, self.job_id, result))
+        except ContentNotFoundError:
+            return Opinion.WITHHELD
+        except settlements.InvalidSettlementError:
+            return Opinion.FALSE
+        dismissed = {each.number: Judgment() for each in round_.accusations if vote.dismisses(each.number)}
+        inputs = replace(await round_.pay_inputs(vote), judgments=dismissed, model=document.model)
+        due, _ = settlement.settle(inputs, settlement.rewards(inputs))
+        return Opinion.UNKNOWN if due == result else Opinion.FALSE
 
     async def _omits_available(self, round_: TrainingRound, vote: Inputs) -> bool:
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""

@@ -360,12 +360,12 @@ class CommitteeMember:
 
     async def _judge_accusations(self) -> None:
         """Replay each accusation as it appears, unless a final round has already judged it."""
-        seen: set[tuple[int, str]] = set()
+        seen: set[Accused] = set()
         async with asyncio.TaskGroup() as group:
             while True:
                 for accused in open_accusations(self._history, self._job_id):
-                    if (accused.number, accused.cid) not in seen:
-                        seen.add((accused.number, accused.cid))
+                    if accused not in seen:
+                        seen.add(accused)
                         group.create_task(self._judge(accused))
                 await self._watch.next_update()
 

@@ -185,8 +185,10 @@ class Workbench:
         self._sandbox = Sandbox(self.grant)
         self._follower_sandbox = Sandbox(self.grant)
         self._has_inputs = False
-        self._judgments: dict[tuple[int, str], Judgment] = {}
-        self._delivered: set[tuple[int, str]] = set()
+        # By the whole event, with its block's hash. A reorg can move an accusation past a join, a restart or a
+        # slashing, which changes its judgment, and a member that backed the old one would be slashed.
+        self._judgments: dict[Accused, Judgment] = {}
+        self._delivered: set[Accused] = set()
         self._judging = PriorityLock()
         self._awaiting_replay: list[Accused] = []
         self._replay_limits = services.workers.limits(estimate.REPLAY_SHARE * window)
@@ -249,21 +251,20 @@ class Workbench:
 
     async def fetch_evidence(self, accused: Accused) -> None:
         """Fetch and keep an accusation's file, or find that it is invalid. Raises StorageError."""
-        key = accused.number, accused.cid
-        if key in self._delivered:
+        if accused in self._delivered:
             return
         limit = accusations.evidence_limit(self.spec)
         try:
             await self._keep(accused.cid, limit, accusation_tag(accused), spare_bytes=SPARE_STATES * limit)
         except INVALID_CONTENT:
-            self._judgments[key] = Judgment()
+            self._judgments[accused] = Judgment()
         else:
             self._blocks.allow(accused.cid)
-        self._delivered.add(key)
+        self._delivered.add(accused)
 
     def has_judged(self, accused: Accused) -> bool:
         """Return whether `judgment` would return at once."""
-        return (accused.number, accused.cid) in self._judgments
+        return accused in self._judgments
 
     def is_postponed(self, accused: Accused) -> bool:
         """Return whether an accusation is replayed only in a vote, after all others, and delays no certificate.
@@ -280,21 +281,20 @@ class Workbench:
             StorageError: The file is unavailable, or cannot be stored.
             CouldNotCheckError: The replay has failed, or it `is_postponed` and this call is not `in_vote`.
         """
-        key = accused.number, accused.cid
         await self.fetch_evidence(accused)
-        if key in self._judgments:
-            return self._judgments[key]
+        if accused in self._judgments:
+            return self._judgments[accused]
         self._awaiting_replay.append(accused)
         try:
             # One at a time, so that a flood takes at most every other turn in the sandbox.
             async with self._judging.hold(self.rank(accused)):
-                if key not in self._judgments:
+                if accused not in self._judgments:
                     if self.is_postponed(accused) and not in_vote:
                         raise CouldNotCheckError("it waits for the next vote, because earlier replays have failed")
-                    self._judgments[key] = await self._replay(accused)
+                    self._judgments[accused] = await self._replay(accused)
         finally:
             self._awaiting_replay.remove(accused)
-        return self._judgments[key]
+        return self._judgments[accused]
 
     async def _replay(self, accused: Accused) -> Judgment:
         case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))

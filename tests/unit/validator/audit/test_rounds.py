@@ -16,9 +16,11 @@ from hydra_node.chain.bindings.events import Accepted, Accused
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusations import Judgment
@@ -31,7 +33,7 @@ from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedR
 from hydra_validator.committee.workers import PriorityLock
 from tests.support.sandbox import crash_in, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
-from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, negated, wallet_of
+from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, PEERS, Step, negated, wallet_of
 
 WITHHELD = str(cid_of(b"withheld"))
 
@@ -332,9 +334,83 @@ async def test_a_validator_whose_sandbox_fails_doubts_only_a_false_pay_or_a_pena
 
     assert await opinion(replace(true, root=bytes(32))) is Opinion.FALSE
     assert await opinion(true) is Opinion.UNKNOWN
-    with pytest.raises(CouldNotCheckError):  # the agent tries again, and appeals in the end
-        await opinion(replace(true, penalties=[conviction(0, ANN)]))
+    assert await opinion(replace(true, penalties=[conviction(0, ANN)])) is Opinion.FALSE
     job.bench._sandbox.close(reuse=False)
+
+
+@pytest.mark.parametrize(
+    ("lie", "expected"),
+    [
+        ({"segments": 0}, Opinion.FALSE),  # the next round would pay the same segment again
+        ({"segments": 1000}, Opinion.FALSE),  # no later segment would be paid
+        ({"leaves": []}, Opinion.FALSE),
+        (None, Opinion.WITHHELD),  # nobody could claim, and every later round would fail
+    ],
+)
+async def test_a_committee_cannot_hide_a_false_document_behind_a_sandbox_failure(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, lie: dict[str, object] | None, expected: Opinion
+) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    round_ = await job.open_round()
+    true = await job.result(round_)
+    cid = WITHHELD
+    if lie is not None:
+        cid = str(job.ipfs.put_node(job.ipfs.get_node(Cid.parse(true.evidence_cid)) | lie))
+    judge = judge_without_sandbox(job, monkeypatch)
+    assert await judge._check(ProposedResult(vote_of(round_), replace(true, evidence_cid=cid))) is expected
+
+
+@pytest.mark.parametrize("error", [CouldNotCheckError, InsufficientMemoryError])
+async def test_a_committee_cannot_escape_an_appeal_by_hearing_an_accusation_that_nobody_can_replay(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception]
+) -> None:
+    """Its result could otherwise name any model, and leave out every conviction."""
+    false = job.restart().step({EVE: negated})
+    job.accuse(false.signed, false.before)
+    round_ = await job.open_round()
+    lenient = await job.result(round_, vote_of(round_, (QUORUM, Holdings())))
+    with pytest.raises(error):  # the agent tries again, and appeals in the end
+        await judge_without_sandbox(job, monkeypatch, error)._check(ProposedResult(vote_of(round_), lenient))
+
+
+async def test_a_validator_without_a_sandbox_does_not_appeal_a_true_dismissal(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    swarm = job.restart()
+    job.certify(swarm, swarm.train(1))
+    job.accuse_file(WITHHELD)
+    round_ = await job.open_round()
+    vote = vote_of(round_, (QUORUM, Holdings(1, undelivered=frozenset({0}), model="")))
+    true = await job.result(round_, vote)
+    assert true.penalties == [0]
+    assert await judge_without_sandbox(job, monkeypatch)._check(ProposedResult(vote, true)) is Opinion.UNKNOWN
+
+
+def judge_without_sandbox(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch, error: type[Exception] = CouldNotCheckError
+) -> TrainingJudge:
+    monkeypatch.setattr("hydra_validator.audit.judge.job_state", lambda *_: Mock(validator_fee=1))
+    monkeypatch.setattr(job.bench, "compute", AsyncMock(side_effect=error("it failed")))
+    judge = TrainingJudge(job.bench.services, JOB_ID)
+    judge._bench = job.bench
+    return judge
+
+
+async def test_a_judgment_does_not_outlast_a_reorg_of_its_accusation(job: RecordedJob) -> None:
+    """A reorg puts the accusation before its culprit's join. The jury would slash a member that still convicted."""
+    job.restart()
+    mole = Identity.generate()
+    false = job.swarm(1, keys=[*MEMBERS[:2], mole]).step({mole.peer_id: negated})
+    fork = job.history.count + 1
+    job.join(mole)
+    orphaned = job.accuse(false.signed, false.before)
+    assert (await job.bench.judgment(orphaned)).culprits
+
+    job.history.replace_from(fork, [], final_block=0)
+    accused = job.accuse_file(orphaned.cid)
+    job.join(mole)
+    assert await job.bench.judgment(accused) == job.judge(accused) == Judgment()
 
 
 async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_others(job: RecordedJob) -> None:
