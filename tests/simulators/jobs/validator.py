@@ -61,15 +61,14 @@ class Validator(Node):
         if head.link != self.certifier.head.link:
             self._due_at, self._proposal, self._also_online = None, None, set()
         self.certifier.on_head(head, world.now)
-        barred = head.expelled
-        active = {name: 0 for name in world.schedule.trainers if name not in barred}
+        active = {name: 0 for name in world.schedule.trainers if name not in head.expelled}
         claims = {node.name: node.claim() for node in world.reachable_from(self.name) if node.name in active}
         checked = self.claim().steps
         current = [claim for claim in claims.values() if claim.attempt == head.attempt]
         has_swarm = any(claim.is_training or claim.steps > checked for claim in current)
         self.online = frozenset(claims)
         self.certifier.is_closing = world.now >= world.schedule.stop_at
-        self.certifier.on_trainers(Trainers(active, self.online, has_swarm, barred), world.now)
+        self.certifier.on_trainers(Trainers(active, self.online, has_swarm), world.now)
 
     # following
 

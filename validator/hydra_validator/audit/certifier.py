@@ -39,14 +39,14 @@ class Trainers:
         active: Those that may work, in the order of their lots, each with the attempt during which it joined.
         online: Those that would take part in a new attempt.
         has_swarm: Whether any claims to be training in the current attempt, or to hold steps that are not checked yet.
-        barred: Those that are already expelled or slashed.
+        slashed: Those whose stake a final round has taken.
         is_drawing: Whether lots are still to be drawn for the first attempt.
     """
 
     active: Mapping[str, int]
     online: frozenset[str] = frozenset()
     has_swarm: bool = False
-    barred: frozenset[str] = frozenset()
+    slashed: frozenset[str] = frozenset()
     is_drawing: bool = False
 
 
@@ -136,7 +136,9 @@ class Certifier:
     @property
     def culprits(self) -> list[str]:
         """The convicted trainers that no restart has expelled yet. While there are any, nothing is certified."""
-        return sorted(self._convicted - self.head.expelled - self.trainers.barred)[:MAX_EXPELLED]
+        # Slashing drops no step. A culprit that keeps all trainers offline until then must not get its lie certified.
+        convicted = self._convicted | self.trainers.slashed
+        return sorted(convicted - self.head.expelled)[:MAX_EXPELLED]
 
     @property
     def is_on_head(self) -> bool:

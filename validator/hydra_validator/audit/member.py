@@ -427,7 +427,7 @@ class CommitteeMember:
             active={wallet: self._enrollment.joined_in[wallet] for wallet in self._lottery.order(self._enrollment)},
             online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not Activity.SERVING),
             has_swarm=any(each.activity is Activity.TRAINING or each.steps > checked for each in current),
-            barred=self._enrollment.barred,
+            slashed=self._enrollment.slashed,
             is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),
         )
 

@@ -193,6 +193,18 @@ def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline(
     pytest.fail("the attempt was never restarted")
 
 
+def test_a_slashed_trainer_stops_certificates_until_a_restart_has_dropped_its_steps() -> None:
+    certifier = following(3)
+    deserted = Trainers({"a": 0}, slashed=frozenset("b"))
+    certifier.on_trainers(deserted, 1)
+    assert (certifier.certifiable(3), certifier.attempt_to_start(1)) == (None, None)
+    certifier.on_trainers(replace(deserted, online=frozenset("a")), 2)
+    attempt = certifier.attempt_to_start(2)
+    assert attempt == Attempt(["a"], ["b"], 0)
+    certifier.on_head(restarted(certifier.head, attempt), 3)
+    assert not certifier.culprits
+
+
 def test_a_conviction_stops_certificates_until_a_restart_has_expelled_the_culprit() -> None:
     certifier = following(12)
     certifier.on_convicted(["b"])

@@ -59,11 +59,13 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     monkeypatch.setattr(job.bench.sources, "read_step", read_step)
     assert (await follow(job))._certifier.certifiable(3)
 
-    # The trainers vanish, one of them is slashed, and the member's process restarts twice.
+    # The trainers vanish, and the member's process restarts twice. It does so again after one of them is slashed.
     job.bench.sources.statuses.clear()
-    job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
     await follow(job)
     assert (await follow(job))._certifier.certifiable(3)
+    job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
+    await follow(job)
+    assert not (await follow(job))._certifier.certifiable(3)
 
     held = Certificate(3, record.digest(steps[-1].record), swarm.state.digest(), "cid")
     job.history.emit(Certified, job_id=JOB_ID, attempt=1, certificate=held, signers=1, link=b"certified")
@@ -126,3 +128,22 @@ async def test_a_drawn_step_outlasts_its_certification_a_crashed_replay_and_the_
         pass
     assert restarted._certifier.culprits == [wallet_of(EVE)]
     assert not restarted.has_finished, "the accusation is not on chain yet"
+
+
+@pytest.mark.slow
+async def test_a_false_step_is_not_certified_once_its_culprit_is_slashed(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With no trainer online, no restart drops the step. A card would call the model with it verified."""
+    false = job.restart().step({EVE: negated})
+    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, 1)
+    monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
+    started = await follow(job, audit_rate=1)
+    job.bench.sources.statuses.clear()
+    while await started._replayer.replay_next():
+        pass
+    assert started._certifier.culprits == [wallet_of(EVE)]
+
+    job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(EVE), slashed=1000)
+    started._observe()
+    assert started._certifier.certifiable(1) is None
