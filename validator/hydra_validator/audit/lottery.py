@@ -21,7 +21,9 @@ class Lottery:
 
     async def draw(self, enrollment: Enrollment, seed_after: Callable[[TrainerJoined], Awaitable[bytes]]) -> None:
         """Draw the lots that are missing, waiting for each seed. Raises whatever `seed_after` does."""
-        for joined in _applications(enrollment):
+        # In the chain's order, and also for those who have left. One that returns would otherwise wait behind a
+        # latecomer's seed, and hold up the first roster until honest trainers give up.
+        for joined in enrollment.first_joins.values():
             if joined not in self._lots:
                 seed = await seed_after(joined)
                 self._lots[joined] = hashlib.sha256(seed + f"lot:{joined.job_id}:{joined.trainer}".encode()).digest()

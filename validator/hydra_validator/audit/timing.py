@@ -34,13 +34,7 @@ class Timing:
 
     @property
     def application_seconds(self) -> float:
-        """How long after a job's start trainers may join for its first roster.
-
-        An honest trainer downloads and checks the model first. One that skips this must not have the lots to itself.
-        """
-        model_bytes = self.spec.frozen_bytes + 4 * self.spec.parameters
-        needed = self.clock.application_seconds + model_bytes / self.clock.link_speed
-        return min(needed, self.duration / 10) if self.clock.application_seconds else 0.0
+        return pace.application_seconds(self.spec, self.clock, self.duration)
 
     @property
     def patience(self) -> float:

@@ -138,11 +138,11 @@ class Bootstrap:
     def _propose(self, now: float) -> None:
         if self._proposed is not None or self.entry is not None or self._signed_for_other(self._me, now):
             return
-        if not self._may_found(now):
-            return
         present = {self._me: self._context.incarnation} | {peer: known[0] for peer, known in self._last_seen.items()}
+        # The turns begin even while this peer awaits an answer. Otherwise the second on a roster could ignore the
+        # first, whose turn would then begin only when the others consider it over.
         chosen = self._choose_founders(set(present), now)
-        if not chosen or chosen[0] != self._me:
+        if not chosen or chosen[0] != self._me or not self._may_found(now):
             return
         incarnations = tuple(present.get(peer, 0) for peer in chosen)
         record = records.genesis(self._context.swarm, chosen, incarnations, self._attempt, self._policy.first_step)

@@ -59,6 +59,16 @@ def clock_of(chain_id: int) -> Clock:
     return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
 
 
+def application_seconds(spec: TrainingSpec, clock: Clock, duration: int) -> float:
+    """Return how long after the start of a job of `duration` seconds trainers may join for its first roster.
+
+    An honest trainer downloads and checks the model first. One that skips this must not have the lots to itself.
+    """
+    model_bytes = spec.frozen_bytes + 4 * spec.parameters
+    needed = clock.application_seconds + model_bytes / clock.link_speed
+    return min(needed, duration / 10) if clock.application_seconds else 0.0
+
+
 def max_segment_steps(spec: TrainingSpec) -> int:
     """Return the length of a job's segments if its stake is ample."""
     by_length = spec.steps // MIN_SEGMENTS

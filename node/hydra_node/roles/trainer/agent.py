@@ -21,7 +21,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import disk, registration
+from hydra_node.protocol.jobs import disk, pace, registration
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples
@@ -161,7 +161,7 @@ class JobEarnings:
 # A trainer's part in one job, from its stake to its pay.
 
 
-FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers
+FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers, and for their lots
 STALL_SECONDS = 3600.0  # that it waits once work has begun, when leaving is final
 STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
@@ -303,7 +303,7 @@ class Trainer:
         while self._options.follow:
             credited = self._session.credited
             had_begun = self._has_begun()
-            seconds = STALL_SECONDS + 10 * step_seconds if had_begun else FORMATION_SECONDS
+            seconds = STALL_SECONDS + 10 * step_seconds if had_begun else self._formation_seconds()
             # Windows' clock runs on while the computer sleeps. A night then counts as one part, and not as a stall.
             for _ in range(STALL_PARTS):
                 await asyncio.sleep(seconds / STALL_PARTS)
@@ -312,6 +312,12 @@ class Trainer:
             if is_unpaid and self._has_begun() == had_begun:
                 self._session.gave_up = GaveUp.STALLED
                 return
+
+    def _formation_seconds(self) -> float:
+        """Return how long to wait for the first attempt. Leaving before the draw would hand the lead to who stays."""
+        clock = pace.clock_of(self._client.deployment.chain_id)
+        duration = lifecycle.job_state(self._client.history, self._job_id).duration
+        return pace.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS
 
     async def _stop_working(self) -> None:
         """Leave a stalled or dropped job, and say what happens next. Raises RegistrationError if it never began."""

@@ -111,6 +111,20 @@ def test_proposing_first_does_not_win_the_lead() -> None:
     assert log_of(sim, "peer01").lineage[0].record.next.leader == "peer00"
 
 
+def test_the_second_does_not_win_the_lead_by_ignoring_the_first() -> None:
+    class IgnoresFirst(Member):
+        def handle(self, event: ev.Event, now: float) -> list[ev.Action]:
+            is_from_second = isinstance(event, ev.Received) and event.sender == "peer01"
+            if self.context.me == "peer00" and self.log is None and is_from_second:
+                return []
+            return super().handle(event, now)
+
+    sim = Simulator(Schedule(seed=1, peers=4, steps=2, limit=200.0), IgnoresFirst, PAID)
+    sim.byzantine.add("peer01")
+    assert sim.run().steps == 2
+    assert log_of(sim, "peer02").lineage[0].record.next.leader == "peer00"
+
+
 def test_a_peer_without_a_state_founds_nothing() -> None:
     alone = Member(Context("a", 1, b"swarm", FakeKeys("a"), PAID, policy=Roster(tuple("a")), synced=False))
     alone.handle(ev.Discovered(()), 0.0)

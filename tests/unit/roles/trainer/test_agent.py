@@ -12,6 +12,7 @@ import pytest
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import BannedError, Trainer
@@ -65,6 +66,24 @@ def make_trainer(
     trainer._monitor.active = {"me": "wallet"}
     trainer._monitor.admitted = frozenset({"me"})
     return trainer
+
+
+async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trainer = make_trainer(monkeypatch, TrainerOptions(tmp_path, follow=True), asyncio.Queue())
+    spec = vars(trainer.job)["spec"] = trainer.job.spec.replace(frozen_bytes=2 * 10**9)
+    waiting = SimpleNamespace(has_work=False, duration=86_400)
+    monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: waiting)
+    monkeypatch.setattr(TrainerOptions, "least_hourly_pay", lambda *_: 1)
+    sleep = AsyncMock()
+    monkeypatch.setattr(agent, "asyncio", SimpleNamespace(sleep=sleep))
+
+    await trainer._give_up_if_stalled()
+
+    beacon_lead = 300
+    last_lot = pace.application_seconds(spec, pace.PUBLIC_CLOCK, waiting.duration) + beacon_lead
+    assert sum(call.args[0] for call in sleep.await_args_list) > last_lot > agent.FORMATION_SECONDS
 
 
 async def test_trainer_leaves_the_swarm_pauses_and_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,10 @@
 from collections import Counter
 from dataclasses import replace
 
+import pytest
+
 from hydra_node.chain.bindings.events import TrainerJoined
+from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.protocol.jobs.registration import Enrollment
 from hydra_validator.audit.lottery import Lottery
 from tests.support.events import make_event
@@ -39,3 +42,17 @@ async def test_the_draw_waits_for_all_who_applied_in_time_and_for_nobody_else() 
     assert lottery.is_drawing(enrolled(0, hasty=1, punctual=100), closes_at=100, now=200)
     assert not lottery.is_drawing(enrolled(0, hasty=1, late=101), closes_at=100, now=200)
     assert lottery.order(enrolled(0, hasty=1, late=101)) == ["hasty"]
+
+
+async def test_joining_again_behind_a_latecomer_does_not_prolong_the_draw() -> None:
+    async def published_seed(event: TrainerJoined) -> bytes:
+        if event.timestamp > 100:
+            raise SeedUnavailableError("not published yet")
+        return event.block_hash
+
+    returned = enrolled(0, returning=1, late=400)
+    absent = replace(returned, wallets={"peer of late": "late"})
+    lottery = Lottery()
+    with pytest.raises(SeedUnavailableError):
+        await lottery.draw(absent, published_seed)
+    assert not lottery.is_drawing(returned, closes_at=100, now=401)
