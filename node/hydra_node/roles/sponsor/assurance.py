@@ -29,11 +29,14 @@ PLAN_WORDING = {
     Assurance.NAMED_TRAINERS: "you name the trainers, and must trust them, since not every step will be replayed",
     Assurance.NONE: (
         "anyone can train and not every step will be replayed, so a stranger can poison the model. "
-        "To prevent that, name each --trainer or pass --audit-rate 1"
+        "To prevent false updates, name each --trainer or pass --audit-rate 1"
     ),
 }
 CARD_WORDING = {
-    Assurance.REPLAYED: "**Verified model:** every step was replayed, provided that the committee was honest.",
+    Assurance.REPLAYED: (
+        "**Verified model:** every step was replayed, provided that the committee was honest. That excludes a false "
+        "update, but not a leader that biased the model by leaving samples out."
+    ),
     Assurance.NAMED_TRAINERS: (
         "**The sponsor named the trainers.** Nothing shows that every step was replayed, so the model is as "
         "trustworthy as they are, and as anybody to whom they passed work."
