@@ -136,16 +136,25 @@ def clip_factors(
         return (1.0,) * len(norms)
 
     # A gradient is a signal plus noise that falls with the square root of the batch size. Either may dominate.
-    if len(counted) >= MIN_COMPARED and 2 * max(samples) <= sum(samples):
+    if _are_comparable(samples):
         signal = _upper_quartile([norm for norm, _ in counted])
         noise = _upper_quartile([norm * math.sqrt(count) for norm, count in counted])
     else:
-        # A comparison would let one trainer, or a few easy samples, scale most of the batch down to nothing.
         signal = max_norm or math.inf
         noise = signal * math.sqrt(sum(samples))
 
     radii = (slack * max(signal, noise / math.sqrt(count or 1)) for count in samples)
     return tuple(1.0 if norm <= radius else radius / norm for norm, radius in zip(norms, radii, strict=True))
+
+
+def _are_comparable(samples: Sequence[int]) -> bool:
+    """Return whether local batches of these sizes may bound each other, which takes at least MIN_COMPARED.
+
+    If one or two trainers have most samples, a few easy ones and one liar could scale the rest down to nothing.
+    """
+    largest, second, *_ = sorted(samples, reverse=True)
+    total = sum(samples)
+    return largest <= total / 2 and largest + second <= 3 * total / 4
 
 
 def _upper_quartile(values: Sequence[float]) -> float:

@@ -99,6 +99,7 @@ def test_one_trainer_is_bounded_and_cannot_shrink_the_others(samples: list[int])
 
 def test_a_few_easy_samples_cannot_clip_most_of_the_batch() -> None:
     assert vectors.clip_factors([1.0, 1e-6, 1e-6], [62, 1, 1], 1.5, max_norm=1.0) == (1.0,) * 3
+    assert vectors.clip_factors([1.0, 1e-6, 0.0], [50, 1, 49], 1.5, max_norm=1.0) == (1.0,) * 3
 
 
 def test_squared_norm_detects_non_finite_values() -> None:
