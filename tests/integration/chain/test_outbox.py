@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import math
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -10,10 +13,16 @@ import pytest
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.contracts.actions import commit_submission, open_job
 from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.outages import Outages
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE, URGENT_FACTOR
-from hydra_node.chain.tx.outbox import TxState
+from hydra_node.chain.tx.outbox import OutboxEntry, TxState
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.chain.tx.transactions import FeeCapError, TransactionReplacedError, TransactionStatusUnknownError
+from hydra_node.chain.tx.transactions import (
+    ContractCall,
+    FeeCapError,
+    TransactionReplacedError,
+    TransactionStatusUnknownError,
+)
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, stranger_lot
@@ -123,6 +132,49 @@ def test_fee_cap_holds_while_waiting(anvil_network: Network, tmp_path: Path) -> 
     assert balance(network, receiver) == 7
 
 
+@contextmanager
+def overtaken_by_the_price(network: Network, sender: Sender, call: ContractCall) -> Iterator[OutboxEntry]:
+    """Sign a call, and raise the base fee to 200 gwei before it is mined."""
+
+    def set_base_fee(wei: int) -> None:
+        network.rpc.request("anvil_setNextBlockBaseFeePerGas", hex(wei))
+        network.rpc.request("anvil_mine", "0x1")
+
+    try:
+        with mining_stopped(network):
+            stuck = submit(sender, call)
+            network.rpc.request("anvil_dropAllTransactions")
+            set_base_fee(200 * GWEI)
+        yield stuck
+    finally:
+        set_base_fee(GWEI)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("title", ["Settlements.openRound", "Settlements.advance"])
+def test_a_call_too_large_for_any_cap_makes_way_for_a_vote(anvil_network: Network, tmp_path: Path, title: str) -> None:
+    network = anvil_network
+    wallet, receiver = network.account().wallet, Wallet.create().address
+    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
+    with overtaken_by_the_price(network, sender, replace(gift(receiver), title=title, gas=2_800_000)):
+        sender.send(replace(gift(receiver, 1), title="Voting.reveal", gas=700_000), timeout=20)
+    assert balance(network, receiver) == 1
+
+
+@pytest.mark.slow
+def test_a_daemon_gives_up_an_ordinary_call_above_the_cap(anvil_network: Network, tmp_path: Path, monkeypatch) -> None:
+    """The task that waits for a validator's acceptance is also the one that would vote and appeal."""
+    network = anvil_network
+    wallet, receiver = network.account().wallet, Wallet.create().address
+    sender = Sender(network.rpc, wallet, tmp_path, bump_seconds=0.0, bump_blocks=0)
+    accept = replace(gift(receiver), title="Committees.accept", gas=700_000)
+    monkeypatch.setattr(network.rpc.outages, "patience", math.inf)
+    monkeypatch.setattr(Outages, "report", lambda _, text: pytest.fail(text))
+    with overtaken_by_the_price(network, sender, accept), pytest.raises(TransactionReplacedError):
+        sender.send(accept, timeout=20)
+    assert balance(network, receiver) == 0
+
+
 @pytest.mark.slow
 def test_a_reveal_outlasts_a_price_that_stops_other_calls(anvil_network: Network, tmp_path: Path) -> None:
     network = anvil_network
@@ -131,20 +183,10 @@ def test_a_reveal_outlasts_a_price_that_stops_other_calls(anvil_network: Network
     ordinary = replace(gift(receiver), gas=700_000)
     reveal = replace(ordinary, title="Voting.reveal")
 
-    def set_base_fee(wei: int) -> None:
-        network.rpc.request("anvil_setNextBlockBaseFeePerGas", hex(wei))
-        network.rpc.request("anvil_mine", "0x1")
-
-    try:
-        with mining_stopped(network):
-            stuck = submit(sender, ordinary)
-            network.rpc.request("anvil_dropAllTransactions")
-            set_base_fee(200 * GWEI)
+    with overtaken_by_the_price(network, sender, ordinary) as stuck:
         with pytest.raises(FeeCapError, match="config set max_fee"):
             sender.send(replace(ordinary, value=1))
         sender.send(reveal)
-    finally:
-        set_base_fee(GWEI)
     assert balance(network, receiver) == 14
     offered = 700_000 * sender.outbox.entry(stuck.number).latest.fees.limit
     assert DEFAULT_MAX_FEE < offered <= URGENT_FACTOR * DEFAULT_MAX_FEE

@@ -25,7 +25,7 @@ _MARGIN = 2  # a rollup's charges follow the price of another chain
 DEFAULT_MAX_FEE = 2 * 10**16
 """The most wei that one transaction may cost, unless the user sets another cap."""
 URGENT_FACTOR = 10
-_URGENT_CALLS = frozenset(
+URGENT_CALLS = frozenset(
     {
         "Voting.report",
         "Voting.commit",
@@ -34,6 +34,7 @@ _URGENT_CALLS = frozenset(
         "Settlements.appeal",
         "StakeManager.renew",
         "TrainingRegistry.certify",
+        "TrainingRegistry.restart",
         "TrainingRegistry.accuse",
         "SubmissionRegistry.reveal",
     }
@@ -46,7 +47,7 @@ def fee_cap(title: str, max_fee: int) -> int:
     Missing the deadline of an urgent call loses a bond, pay or votes, or lets a false result stand. Under a single cap,
     a node would accept a duty just below it, and fail that duty after the slightest rise of the price.
     """
-    return max_fee * URGENT_FACTOR if title in _URGENT_CALLS else max_fee
+    return max_fee * URGENT_FACTOR if title in URGENT_CALLS else max_fee
 
 
 @dataclass(frozen=True, slots=True)

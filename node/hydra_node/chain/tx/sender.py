@@ -31,6 +31,7 @@ from hydra_node.chain.rpc.outages import Outages
 from hydra_node.chain.tx.fees import (
     DEFAULT_MAX_FEE,
     TRANSFER_GAS,
+    URGENT_CALLS,
     Fees,
     current_price,
     data_fee,
@@ -475,9 +476,30 @@ class Sender:
             if self.outbox.entry(entry.number).latest != latest:
                 return  # another caller has just replaced it
             try:
-                self._replace(entry, cancels=cancels)
+                self._replace_or_make_way(entry, cancels=cancels)
             except FeeCapError as error:
                 self.outbox.set_reason(entry.number, str(error))
+
+    def _replace_or_make_way(self, entry: OutboxEntry, *, cancels: bool) -> None:
+        """Like `_replace`, but cancel a call that the cap leaves in the way. A cancellation needs far less gas."""
+        try:
+            self._replace(entry, cancels=cancels)
+        except FeeCapError as error:
+            if cancels or not self._is_in_the_way(entry):
+                raise
+            self._replace(entry, cancels=True)
+            log.warning("canceling %s: %s", entry.call.title, error)
+
+    def _is_in_the_way(self, entry: OutboxEntry) -> bool:
+        """Return whether a transaction offers less than the price of gas, and waiting could cost a deadline."""
+        price = current_price(market_fees(self._rpc))
+        if entry.latest.fees.limit >= price:
+            return False
+        # A daemon's task would wait for it without end, and so never get to sign its next vote or appeal.
+        if self._rpc.outages.waits_forever and entry.call.title not in URGENT_CALLS:
+            return True
+        behind = [each for each in self.outbox.unsettled() if each.nonce > entry.nonce]
+        return any(each.call.title in URGENT_CALLS and each.latest.fees.limit >= price for each in behind)
 
     def _replace(self, entry: OutboxEntry, *, cancels: bool) -> None:
         """Sign and broadcast another attempt with the same nonce and higher fees. Needs the account lock."""
