@@ -15,6 +15,8 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
 from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.scoring_models import catalog
+from hydra_node.roles.sponsor import export
+from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
 from hydra_node.system.sandbox.process import call_once
 from hydra_node.web.gateway import sandboxed as gateway
 from hydra_validator.audit import sandboxed as audit
@@ -61,6 +63,17 @@ def test_the_sandbox_of_trainers_gateways_and_verifiers(job: RecordedJob, target
             sandbox.read(partial(escapes.read_block, job.add(b"another job's data")))
         with pytest.raises(StorageError, match="may not write"):
             sandbox.read(partial(escapes.keep, "forever"))
+
+
+def test_an_export_holds_no_code(job: RecordedJob, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The model card has its reader import transformers in the exported folder, outside any sandbox."""
+    monkeypatch.setattr(export, "read_recipe", lambda _: TransformersRecipe(task=next(iter(Task))))
+    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
+    monkeypatch.setattr(export, "_rebuild", escapes.plant_modules)
+    folder = tmp_path / "export"
+    folder.mkdir()
+    export.save_model(job.job.program, job.model.parameters, folder)
+    assert [each.name for each in folder.rglob("*")] == ["config.json"]
 
 
 async def test_the_sandboxes_of_an_audit(job: RecordedJob, targets: Targets) -> None:

@@ -9,7 +9,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import hydra_node
 from hydra_node.ipfs.ipld.cid import Cid
@@ -121,6 +121,15 @@ def keep(tag: str, cid: str = "") -> None:
     ipfs = PipedClient()
     file = Cid.parse(cid) if cid else ipfs.add(bytes(range(256)) * 10_000, pin=False)
     ipfs.put_node({"tag": tag, "file": file})
+
+
+def plant_modules(_recipe: Any, _files: dict[str, bytes], _tensors: str, folder: str) -> None:
+    """Export a config, and code that Python would import in that folder."""
+    names = ("config.json", "transformers.py", "torch/__init__.py", "adapter/peft.py", "vocab.txt/x.py", "../peft.py")
+    for file in (Path(folder, name) for name in names):
+        with contextlib.suppress(PermissionError):
+            file.parent.mkdir(exist_ok=True)
+            file.write_text("{}")
 
 
 def _open(path: str, flags: int = os.O_RDONLY) -> None:

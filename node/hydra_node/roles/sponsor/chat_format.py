@@ -10,9 +10,6 @@ from collections.abc import Mapping, Sequence
 
 from transformers.utils.chat_template_utils import render_jinja_template
 
-ORIGINAL_FILE = "chat_template.original.txt"
-"""Holds the sponsor's template. No library reads a file of this name."""
-ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
 MAX_PROBE_CHARACTERS = 1 << 16
 _MARKER = "hydra0message"
 _TURNS = ("user", "assistant", "user", "assistant")

@@ -35,6 +35,7 @@ from hydra_node.roles.sponsor.assurance import CARD_WORDING, Assurance
 from hydra_node.roles.sponsor.evaluations import Metrics
 from hydra_node.roles.sponsor.recipe import (
     ADAPTER_FOLDER,
+    EXPORTED_FILES,
     RECIPE_FILE,
     RECIPE_KEY,
     SCALES_PREFIX,
@@ -178,26 +179,37 @@ def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bo
     if not isinstance(recipe, TransformersRecipe):
         _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
         return
+    with filesystem.scratch_folder(".hydra-", folder) as scratch:
+        _rebuild_in(scratch, program, parameters, recipe, is_own=is_own)
+        # A sandbox that was taken over could add a transformers.py, which the model card's example would import.
+        for name in EXPORTED_FILES:
+            if (scratch / name).is_file():
+                (folder / name).parent.mkdir(exist_ok=True)
+                filesystem.replace(scratch / name, folder / name)
+
+
+def _rebuild_in(
+    folder: Path, program: Program, parameters: Vector, recipe: TransformersRecipe, *, is_own: bool
+) -> None:
     grant = Grant(folder=folder)
     if not is_own and extras.installed(extras.Extra.SPONSOR):  # the imports take as long as all the rest
         start_in_advance(grant, __name__, "hydra_node.roles.sponsor.rebuilding", "transformers.modeling_utils")
     files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
-    with filesystem.scratch_folder(".hydra-", folder) as scratch:
-        tensors = scratch / WEIGHTS_FILE
-        _save_as_stored(_state(program, parameters), tensors)
-        rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
-        if is_own:
-            rebuild()
-            return
-        size = tensors.stat().st_size
-        limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
-        try:
-            call_once(rebuild, limits, grant)
-        except CouldNotCheckError as error:
-            raise UnsupportedModelError(
-                f"cannot rebuild the model from its sponsor's files: {error.what}",
-                remedy="if you trust the sponsor, try again on a larger or less busy machine",
-            ) from error
+    tensors = folder / "traced.safetensors"
+    _save_as_stored(_state(program, parameters), tensors)
+    rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
+    if is_own:
+        rebuild()
+        return
+    size = tensors.stat().st_size
+    limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
+    try:
+        call_once(rebuild, limits, grant)
+    except CouldNotCheckError as error:
+        raise UnsupportedModelError(
+            f"cannot rebuild the model from its sponsor's files: {error.what}",
+            remedy="if you trust the sponsor, try again on a larger or less busy machine",
+        ) from error
 
 
 def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:

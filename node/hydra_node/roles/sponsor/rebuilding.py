@@ -26,21 +26,21 @@ from hydra_node.datasets.columns import abbreviate
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.roles.sponsor import base_model, chat_format
 from hydra_node.roles.sponsor.recipe import (
+    ADAPTER_FILE,
     ADAPTER_FOLDER,
+    ORIGINAL_TEMPLATE_FILE,
+    ORIGINAL_TOOLS_FILE,
     SCALES_PREFIX,
+    SETTINGS,
+    TEMPLATE_FILE,
     UNROUNDED_FOLDER,
+    VOCABULARIES,
     WEIGHTS_FILE,
     TransformersRecipe,
 )
 
-_ADAPTER_FILE = "adapter_model.safetensors"
 _ADAPTER_NAME = "default"
 _PEFT_PREFIX = "base_model.model."
-_VOCABULARIES = (
-    *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
-    *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
-)
-_SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
 # Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
 _TEXT_SETTING = re.compile(
     r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
@@ -193,7 +193,7 @@ class _Model:
         settings.base_model_name_or_path = None
         settings.save_pretrained(folder)
         prefixed = {_PEFT_PREFIX + name: tensor for name, tensor in tensors.items()}
-        _write_tensors(folder / _ADAPTER_FILE, prefixed, prefixed.__getitem__)
+        _write_tensors(folder / ADAPTER_FILE, prefixed, prefixed.__getitem__)
 
     def _merged(self, name: str) -> Tensor:
         """Return a tensor with what its adapter learned. The sum is in float32, so that it is rounded only once."""
@@ -241,9 +241,9 @@ def _save_processor(files: dict[str, bytes], folder: Path) -> None:
     if "tokenizer.json" in files:
         tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
     for name, data in files.items():
-        if name in _VOCABULARIES:
+        if name in VOCABULARIES:
             (folder / name).write_bytes(data)
-        elif name in _SETTINGS:
+        elif name in SETTINGS:
             settings = json.loads(data)
             _save_chat_template(settings.pop("chat_template", None), settings, folder)
             (folder / name).write_text(json.dumps(_harmless(name, settings), indent=2), encoding="utf-8", newline="\n")
@@ -276,10 +276,10 @@ def _save_chat_template(template: Any, settings: dict[str, Any], folder: Path) -
         named = {each["name"]: each["template"] for each in template}
         template = named.get("default")
         if "tool_use" in named:
-            (folder / chat_format.ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
+            (folder / ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
     if not template:
         return
     tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
-    (folder / "chat_template.jinja").write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
-    (folder / chat_format.ORIGINAL_FILE).write_text(template, encoding="utf-8", newline="\n")
-    _log.warning("the exported chat template formats only plain conversations; see %s", chat_format.ORIGINAL_FILE)
+    (folder / TEMPLATE_FILE).write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
+    (folder / ORIGINAL_TEMPLATE_FILE).write_text(template, encoding="utf-8", newline="\n")
+    _log.warning("the exported chat template formats only plain conversations; see %s", ORIGINAL_TEMPLATE_FILE)

@@ -15,6 +15,23 @@ RECIPE_FILE = "recipe.json"
 WEIGHTS_FILE = "model.safetensors"
 ADAPTER_FOLDER = "adapter"
 UNROUNDED_FOLDER = "float32"
+ADAPTER_FILE = "adapter_model.safetensors"
+TEMPLATE_FILE = "chat_template.jinja"
+ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
+"""Holds the sponsor's template. No library reads a file of this name."""
+ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
+VOCABULARIES = (
+    *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
+    *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
+)
+SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
+EXPORTED_FILES = (
+    *("config.json", WEIGHTS_FILE, *VOCABULARIES, *SETTINGS),
+    *(TEMPLATE_FILE, ORIGINAL_TEMPLATE_FILE, ORIGINAL_TOOLS_FILE),
+    *(f"{ADAPTER_FOLDER}/{name}" for name in ("adapter_config.json", ADAPTER_FILE)),
+    *(f"{UNROUNDED_FOLDER}/{name}" for name in ("config.json", "generation_config.json", WEIGHTS_FILE)),
+)
+"""All that a rebuilt transformers model can consist of."""
 SCALES_PREFIX = "scales/"
 """Precedes the name of an 8-bit weight to name its scales, in the file from which a model is rebuilt."""
 RECIPE_KEY = "hydra"
