@@ -10,8 +10,11 @@ import pytest
 from hydra_node.client.training import TRAINER_PEER
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.p2p.errors import RemoteError
+from hydra_node.p2p.dht import messages, records
+from hydra_node.p2p.dht.rpc import DhtProtocol
+from hydra_node.p2p.errors import InvalidDatagramError, RemoteError
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange
+from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.nat.reachability import CONCURRENT_PROBES, MAX_OBSERVERS, addresses
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.tasks import cancel_all
@@ -59,6 +62,23 @@ async def test_all_strangers_share_one_allowance_and_delay_nobody_else(tmp_path:
         await exchange.uploads.acquire(BULK, 10**12)
         assert not exchange.uploads.limited
         assert not any(each.done() for each in waiting)
+
+
+async def test_large_dht_records_do_not_multiply_what_a_subnet_gets(monkeypatch: pytest.MonkeyPatch) -> None:
+    storage = records.RecordStore()
+    for _ in range(2):
+        record = records.make_record(Identity.generate(), "bait", bytes(2900), sequence=1, expires=3600)
+        storage.put(record.location, record, 0, "")
+    dht = DhtProtocol(Identity.generate(), storage, lambda: 0)
+    request = messages.encode(messages.Find(bytes(8), messages.CLIENT_ID, record.location, True, "", prove=False))
+    seconds = 60
+    sent = 0
+    with monkeypatch.context() as patch:
+        for tick in range(100 * seconds):
+            patch.setattr(asyncio.get_running_loop(), "time", lambda now=tick / 100: now)
+            with contextlib.suppress(InvalidDatagramError):
+                sent += len(dht.answer(request, "9.9.9.9"))
+    assert 50_000 < sent / seconds < 110_000
 
 
 @pytest.mark.parametrize("count", [MAX_OBSERVERS, CONCURRENT_PROBES])

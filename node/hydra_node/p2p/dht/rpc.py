@@ -361,6 +361,7 @@ class DhtProtocol(asyncio.DatagramProtocol):
                 log.debug("rejecting record: %s", error)
         if isinstance(request, Find):
             records, more = self._page(request) if request.records else ([], False)
+            self._limit.charge(subnet, sum(map(len, records)))  # anybody can store large ones, and ask for them
             return Response(request.tag, self.node_id, nodes=self._near(request.target), records=records, more=more)
         return Response(request.tag, self.node_id)
 

@@ -13,6 +13,7 @@ COOKIE_SECONDS = 600.0
 MAX_SOURCES = 4096
 REQUESTS_PER_SECOND = 100.0
 BURST = 400.0
+BYTES_PER_TOKEN = 1000
 
 
 @lru_cache(maxsize=8192)
@@ -77,3 +78,9 @@ class RateLimit:
             left -= 1
         self._buckets[subnet] = (left, now)
         return admitted
+
+    def charge(self, subnet: str, size: int) -> None:
+        """Take further tokens for `size` bytes in the response to a request that was allowed."""
+        if subnet in self._buckets:
+            left, at = self._buckets[subnet]
+            self._buckets[subnet] = (left - size / BYTES_PER_TOKEN, at)
