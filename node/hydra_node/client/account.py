@@ -86,6 +86,15 @@ def require_tokens(client: ChainClient, wei: int) -> None:
         )
 
 
+def warn_if_unfunded(session: Session, address: str) -> None:
+    """Warn of an address that cannot pay for gas, which often is a wallet's address on another network."""
+    if not session.reader.rpc.balance_of(address):
+        session.note(
+            f"warning: {address} has no ether for gas on this network. A wallet has a separate address on each "
+            "shared devnet, so check that its owner sees this one after joining, in: hydra-node wallet list"
+        )
+
+
 def positive_amount(amount: Amount, currency: Currency) -> int:
     """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
     wei = currency.parse(str(amount))
@@ -153,6 +162,7 @@ def transfer(session: Session, amount: Amount, to: str) -> None:
     wei = positive_amount(amount, client.currency)
     tokens = client.currency.format(wei, "exact")
     require_tokens(client, wei)
+    warn_if_unfunded(session, receiver)
     session.confirm(f"Send {tokens} from {client.address} to {receiver}?")
     session.report(_CHAIN)
     with client.operation():

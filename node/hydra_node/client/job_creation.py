@@ -18,7 +18,7 @@ from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.chain.amounts import Currency, pluralize
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.client.account import require_tokens
+from hydra_node.client.account import require_tokens, warn_if_unfunded
 from hydra_node.client.arguments import require_type
 from hydra_node.client.escrow import follow, request_key, resume, resume_opening
 from hydra_node.client.inputs import evaluation, names, training_data
@@ -154,7 +154,10 @@ class JobCreation:
     def _make_plan(self) -> tuple[Plan, Quote]:
         _ = self._sources, self._holdout  # a campaign is awaited in the caller's thread, where Ctrl-C arrives
         with collecting_rarely():
-            return self.session.run(self._plan)
+            planned = self.session.run(self._plan)
+        for trainer in self._trainers:  # the list cannot be corrected once the job is open
+            warn_if_unfunded(self.session, trainer)
+        return planned
 
     @property
     def _has_module(self) -> bool:

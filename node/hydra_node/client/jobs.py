@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from hydra_node.chain.bindings.events import Accused, RoundSettled
+from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.client.account import require_tokens
@@ -43,6 +43,8 @@ class JobStatus(EscrowStatus):
     Attributes:
         attempt: How often the committee has started the training.
         roster: The wallets that the current attempt takes in.
+        named_trainers: The only wallets that may join a closed job, or None if the job is open.
+        trainers: The wallets that have joined.
         spec: What is trained and how, or None if no peer provides it.
         pay: Each trainer's `account` and `samples` in the latest final round, with an `explanation`.
     """
@@ -57,6 +59,7 @@ class JobStatus(EscrowStatus):
     expelled: list[str]
     accusations: list[str]
     settled_rounds: int
+    named_trainers: list[str] | None
     trainers: list[str]
     spec: TrainingSpec | None
     pay: list[dict[str, object]]
@@ -74,6 +77,7 @@ class Job(Escrowed["Job"]):
         terms = client.training.terms(number)
         head = head_of(client.history, number)
         accusations = client.history.find(Accused, job_id=number)
+        (opened,) = client.history.find(TrainingOpened, job_id=number)
         trainers = list(enrollment_of(client, number).joined_in)
 
         async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
@@ -94,6 +98,7 @@ class Job(Escrowed["Job"]):
             expelled=sorted(head.expelled),
             accusations=[f"{each.number} {outcome_of(client.history, each)}" for each in accusations],
             settled_rounds=len(client.history.find(RoundSettled, job_id=number)),
+            named_trainers=list(opened.trainers) or None,
             trainers=trainers,
             spec=spec,
             pay=pay,

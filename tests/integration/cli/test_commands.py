@@ -382,6 +382,14 @@ def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra:
     assert "exchange: every 20 steps" in closed
     assert "Mbit/s with synchronous steps: pass --local-steps 1" in closed
     assert "you name the trainers" in closed and friend in closed
+    assert f"{friend} has no ether" in closed and closed.count("has no ether") == 1
+
+
+def test_a_transfer_warns_of_an_unfunded_address_before_it_asks(hydra: Command) -> None:
+    friend = "0x" + "2" * 40
+    unconfirmed = hydra("transfer", "1", "--to", friend, "--json")
+    assert f"{friend} has no ether" in unconfirmed.stderr and unconfirmed.returncode == 2
+    assert "has no ether" not in hydra("transfer", "1", "--to", "me", "--json").stderr
 
 
 @pytest.mark.parametrize("case", BAD_JOBS)
@@ -523,3 +531,10 @@ def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_pat
     assert hydra("devnet", "fund", address, "--amount", "7 HYDRA").returncode == 0
     output = run_in(tmp_path, "balance", "--wallet", "tom", "--json")
     assert last_line(output.stdout)["tokens_wei"] == 7 * 10**18, output.stderr
+
+
+def test_job_show_lists_the_named_trainers(home: Path, hydra: Command) -> None:
+    friend = "0x" + "3" * 40
+    terms = TrainingTerms(rate_per_sample=1, stake=100 * 10**18, steps=10, min_trainers=1)
+    number = open_job(client_of(home, "me"), JOB, terms, trainers=[friend])
+    assert f"named trainers: {friend}" in hydra("job", "show", str(number)).stdout

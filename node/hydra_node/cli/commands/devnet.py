@@ -110,6 +110,8 @@ def fund(
 ) -> None:
     """Fund an account with devnet tokens and ether for gas.
 
+    For a member of a shared devnet, use the address that their `wallet list` shows after joining.
+
     Example: hydra-node devnet fund me
     """
     client = open_client(output, keystore)

@@ -46,7 +46,10 @@ def list_(keystore: KeystoreOptions, output: Output) -> None:
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
     output.table("wallets", ("name", "address", "file"), rows, empty)
     if session.host_key is not None:
-        output.note("these addresses are for this shared devnet only; to add one: hydra-node balance --wallet NAME")
+        output.note("these addresses are for this shared devnet only")
+    for name, address, _ in rows:
+        if address is None:
+            output.note(f"to find the address of {name}, unlock it once: hydra-node balance --wallet {name}")
     for path in store.list_corrupt():
         sys.stderr.write(f"{path} is not a valid keystore\n")
 

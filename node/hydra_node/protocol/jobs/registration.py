@@ -244,7 +244,7 @@ def require_open(client: ChainClient, job_id: int) -> None:
     if not client.training.admits(job_id, client.address):
         raise RegistrationError(
             f"job {job_id} is closed, and its sponsor has not named {client.address} as a trainer",
-            remedy="use the --wallet whose address you gave the sponsor, or join another job",
+            remedy=f"use a --wallet that `hydra-node job show {job_id}` names, or ask for a new job with this address",
         )
     if not seconds_left(client.escrow.job(job_id), chain_time(client.rpc)) and not has_joined(client, job_id):
         raise RegistrationError(
