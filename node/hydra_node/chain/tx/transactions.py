@@ -10,6 +10,7 @@ from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.events.base import E, Event
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.errors import HydraError
 
 TIMEOUT = 120.0
@@ -61,11 +62,13 @@ class FeeCapError(TransactionRejectedError):
     """A transaction, or the replacement of a stuck one, would cost more wei than its cap."""
 
     def __init__(self, title: str, cost: int, cap: int) -> None:
+        # A cap that fits only this call, such as a cheap approval, would refuse the next one.
+        suggested = max(2 * cost, DEFAULT_MAX_FEE)
         super().__init__(
             f"{title} could cost {format_coin(cost, 'up')} in fees",
             expected=f"at most {format_coin(cap)}",
             remedy="wait for cheaper gas; or, if you trust the endpoint's price, raise the cap and start again: "
-            f'hydra-node config set max_fee "{format_coin(2 * cost, "up")}"',
+            f'hydra-node config set max_fee "{format_coin(suggested, "up")}"',
         )
 
 
