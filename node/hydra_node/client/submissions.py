@@ -47,8 +47,9 @@ class SubmissionStatus:
     """Where a submission stands.
 
     Attributes:
-        state: "committed", "revealed", "scored", "revoked", "missed" if it was not revealed in time, or "unavailable"
-            if validators could not fetch it.
+        state: "committed", "revealed", "settled", "revoked", "missed" if it was not revealed in time, or "unavailable"
+            if validators could not fetch it. A settled one keeps its bond. The chain does not say whether validators
+            could score it; `Submission.wait` returns what they accepted.
         reveal_until_at: The deadline, while it is still to be revealed.
         items: Its number of items.
         claimed_wei: What its contributor has claimed from the campaign.
@@ -268,5 +269,5 @@ def submission_status(projection: Projection, submission: int, now: int) -> str:
     result = projection.rewards.get(found.job_id)
     if found.state is SubmissionState.REVEALED and result:
         unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
-        return "unavailable" if unavailable & submission_bit(submission) else "scored"
+        return "unavailable" if unavailable & submission_bit(submission) else "settled"
     return found.state.name.lower()

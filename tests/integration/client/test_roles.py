@@ -214,7 +214,7 @@ def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -
             if isinstance(event, events.RevealDue):
                 chain = ada.session.reader
                 skip_time(chain, event.reveal_from_at - chain_time(chain.rpc))
-    assert [each.state for each in (first.status(), second.status(), *ben.submissions())] == ["scored"] * 3
+    assert [each.state for each in (first.status(), second.status(), *ben.submissions())] == ["settled"] * 3
 
 
 @pytest.mark.usefixtures("homes")

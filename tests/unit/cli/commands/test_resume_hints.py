@@ -98,7 +98,7 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
         (SubmissionState.REVEALED, 300, [1 << 8], "unavailable"),
         (SubmissionState.REVOKED, 300, [], "revoked"),
         (SubmissionState.REVEALED, 300, None, "revealed"),
-        (SubmissionState.REVEALED, 300, [], "scored"),
+        (SubmissionState.REVEALED, 300, [], "settled"),
     ],
 )
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:

@@ -179,7 +179,7 @@ function submissions(page) {
     ["Items", (row) => (row.items ? count(row.items) : ""), "number"],
     ["Accepted", (row) => (row.accepted === undefined ? "" : count(row.accepted)), "number"],
     ["Reward", (row) => row.reward_wei && amount(row.reward_wei), "number"],
-    ["Notes", (row) => row.why || (["revealed", "scored"].includes(row.state) ? "" : row.state)],
+    ["Notes", (row) => row.why || (["revealed", "settled"].includes(row.state) ? "" : row.state)],
   ];
   return panel(
     "Submissions",
