@@ -24,7 +24,6 @@ from hydra_node.datasets.columns import Column
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.system.sandbox.process import LimitExceededError
 from hydra_validator.audit.judge import TrainingJudge
@@ -134,10 +133,10 @@ async def test_an_accusation_that_times_out_keeps_its_bond_and_is_made_again(
 ) -> None:
     replay = Workbench._replay
 
-    async def too_slow_at_first(bench: Workbench, accused: events.Accused) -> Judgment:
+    async def too_slow_at_first(bench: Workbench, accused: events.Accused) -> None:
         if accused.number == 0:
             raise LimitExceededError("it took too long")
-        return await replay(bench, accused)
+        await replay(bench, accused)
 
     monkeypatch.setattr(Workbench, "_replay", too_slow_at_first)
     async with audited_job(world, {"val": Seat()}, "eve", min_trainers=1) as job, coalition(job, "eve") as eve:

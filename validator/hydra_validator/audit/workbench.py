@@ -11,7 +11,7 @@ from typing import TypeVar
 
 import msgspec
 
-from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested
+from hydra_node.chain.bindings.events import Accepted, Accused, DrawRequested, JobOpened, VoteOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.deployment import chain_name
@@ -26,7 +26,9 @@ from hydra_node.ipfs.errors import INVALID_CONTENT, BlockNotFoundError, StorageE
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
+from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
+from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
 from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, input_bytes
@@ -37,11 +39,11 @@ from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, 
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
 from hydra_validator.audit import sandboxed
+from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.committee.files import read_chunks
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.committee.retention import input_tag, keep_as
-from hydra_validator.committee.workers import PriorityLock
 
 # Whether this validator can audit a training job. All functions may raise UnsuitableJobError.
 
@@ -189,7 +191,7 @@ class Workbench:
         # slashing, which changes its judgment, and a member that backed the old one would be slashed.
         self._judgments: dict[Accused, Judgment] = {}
         self._delivered: set[Accused] = set()
-        self._judging = PriorityLock()
+        self._queue = ReplayQueue(estimate.REPLAY_SHARE * window)
         self._awaiting_replay: list[Accused] = []
         self._replay_limits = services.workers.limits(estimate.REPLAY_SHARE * window)
         self._wasted_seconds = defaultdict[str | None, float](float)  # on replays that failed, by `_accusing_member`
@@ -267,7 +269,7 @@ class Workbench:
         return accused in self._judgments
 
     def is_postponed(self, accused: Accused) -> bool:
-        """Return whether an accusation is replayed only in a vote, after all others, and delays no certificate.
+        """Return whether an accusation is replayed only in a vote, and delays no certificate.
 
         A replay that fails here costs its accuser nothing, so a series of them could stop the job for free. Each
         member may therefore waste the time of one replay in a job, and so may all other accusers together.
@@ -284,27 +286,41 @@ class Workbench:
         await self.fetch_evidence(accused)
         if accused in self._judgments:
             return self._judgments[accused]
+        watch = self.services.watch
+        party = self._party(accused)
+        parties = {party, *map(self._party, open_accusations(watch.client.history, self.job_id))}
+        self._queue.divide(len(watch.find(VoteOpened, job_id=self.job_id)), len(parties))
         self._awaiting_replay.append(accused)
         try:
-            # One at a time, so that a flood takes at most every other turn in the sandbox.
-            async with self._judging.hold(self.rank(accused)):
-                if accused not in self._judgments:
+            while accused not in self._judgments:
+                # One at a time, so that a flood takes at most every other turn in the sandbox.
+                async with self._queue.turn(party, self.rank(accused)):
+                    if accused in self._judgments:
+                        break
                     if self.is_postponed(accused) and not in_vote:
                         raise CouldNotCheckError("it waits for the next vote, because earlier replays have failed")
-                    self._judgments[accused] = await self._replay(accused)
+                    await self._replay(accused)
         finally:
             self._awaiting_replay.remove(accused)
         return self._judgments[accused]
 
-    async def _replay(self, accused: Accused) -> Judgment:
+    async def _replay(self, accused: Accused) -> None:
+        """Record an accusation's judgment, unless its replay has to make way for another party's."""
         case = await self.transfer(lambda: accusations.Case.of(self.services.watch.client, accused))
         call = partial(sandboxed.judge, self.setting, case)
+        # The previous replay may have cost the sandbox its model, and this party's share must not pay for that.
+        await self.compute("the model", partial(sandboxed.load_model, self.setting))
+
+        async def judge() -> None:
+            self._judgments[accused] = await self.compute(f"accusation {accused.number}", call, self._replay_limits)
+
         started = time.monotonic()
         try:
-            return await self.compute(f"accusation {accused.number}", call, self._replay_limits)
-        except CouldNotCheckError:
-            self._wasted_seconds[self._accusing_member(accused)] += time.monotonic() - started
-            raise
+            await race(judge(), self._queue.until_displaced(self._party(accused)))
+        finally:
+            # Also after an interruption, or two accusers could keep each other from ever reaching the time limit.
+            if accused not in self._judgments:
+                self._wasted_seconds[self._accusing_member(accused)] += time.monotonic() - started
 
     def rank(self, accused: Accused) -> tuple[int, ...]:
         """Return an accusation's place in the order of replays. Validators agree on it unless a replay fails.
@@ -315,6 +331,12 @@ class Workbench:
         turn = sum(each.number < accused.number for each in own)
         is_outsider = self._accusing_member(accused) is None
         return self.is_postponed(accused), is_outsider, turn, accused.number
+
+    def _party(self, accused: Accused) -> str | None:
+        """Return the accuser's wallet if it has its own share in the `ReplayQueue`."""
+        if self.services.watch.find(JobOpened, job_id=self.job_id, sponsor=accused.accuser):
+            return accused.accuser
+        return self._accusing_member(accused)
 
     def _accusing_member(self, accused: Accused) -> str | None:
         """Return the accuser's wallet if it is on the committee. Any other wallet can be replaced at no cost."""

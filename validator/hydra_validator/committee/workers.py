@@ -43,29 +43,6 @@ class Turns:
             yield
 
 
-class PriorityLock:
-    """A lock that goes to the waiting task with the lowest rank."""
-
-    def __init__(self) -> None:
-        self._lock = asyncio.Lock()
-        self._ranks: list[tuple[int, ...]] = []
-
-    @contextlib.asynccontextmanager
-    async def hold(self, rank: tuple[int, ...]) -> AsyncIterator[None]:
-        """Wait for the lock. Its holder is never interrupted."""
-        self._ranks.append(rank)
-        try:
-            while True:
-                # `asyncio.Lock` is fair, so each task passes it on until it reaches the one with the lowest rank.
-                async with self._lock:
-                    await asyncio.sleep(0)  # lets those that became ready together with this one line up
-                    if rank == min(self._ranks):
-                        yield
-                        return
-        finally:
-            self._ranks.remove(rank)
-
-
 class _Failure(NamedTuple):
     reason: str
     pause: float

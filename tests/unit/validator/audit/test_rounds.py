@@ -21,17 +21,17 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.identity import Identity
-from hydra_node.p2p.tasks import race
+from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
-from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.audit.judge import TrainingJudge
+from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.audit.settlement import Finding, Holdings
 from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult
-from hydra_validator.committee.workers import PriorityLock
-from tests.support.sandbox import crash_in, plant
+from tests.support.sandbox import crash_in, hang, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, PEERS, Step, negated, wallet_of
 
@@ -416,14 +416,46 @@ async def test_a_judgment_does_not_outlast_a_reorg_of_its_accusation(job: Record
 async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_others(job: RecordedJob) -> None:
     job.history.emit(Accepted, job_id=JOB_ID, validator=wallet_of("member"), draw=0, weight=1, allocation=1)
     accusations = [job.accuse_file(WITHHELD, name) for name in ("flooder", "flooder", "flooder", "other", "member")]
-    lock, order = PriorityLock(), []
+    queue, order = ReplayQueue(60), []
 
     async def replay(accused: Accused) -> None:
-        async with lock.hold(job.bench.rank(accused)):
+        async with queue.turn(None, job.bench.rank(accused)):
             order.append(accused.number)
 
     await asyncio.gather(*map(replay, accusations))
     assert order == [4, 0, 3, 1, 2]
+
+
+@pytest.mark.slow
+async def test_endless_replays_do_not_keep_a_fresh_juror_from_a_true_accusation(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stranger's replay is already running, and a hostile member's are next. Each may take over five minutes."""
+    for name in ("hostile", "honest"):
+        job.history.emit(Accepted, job_id=JOB_ID, validator=wallet_of(name), draw=0, weight=1, allocation=1)
+    false = job.restart().step({EVE: negated})
+    slow = job.add(b"stands for a state of slow weights")
+    running, *queued = (job.accuse_file(slow, name) for name in ("stranger", "hostile", "hostile"))
+    true = job.accuse_file(job.accuse(false.signed, false.before, EVE).cid, "honest")
+    compute, has_started = job.bench.compute, asyncio.Event()
+
+    async def hang_on_slow(subject: str, call: partial[object], limits: CallLimits | None = None) -> object:
+        if slow in repr(call):
+            has_started.set()
+            await compute(subject, partial(hang), limits)
+        return await compute(subject, call, limits)
+
+    monkeypatch.setattr(job.bench, "compute", hang_on_slow)
+    for accused in (*queued, true):
+        await job.bench.fetch_evidence(accused)
+
+    async def replay(accused: Accused) -> None:
+        await job.bench.judgment(accused)  # fails the test if it gets to use its whole time limit
+
+    async with in_background(replay(running)):
+        await has_started.wait()
+        async with in_background(*map(replay, queued)):
+            assert list((await job.bench.judgment(true)).culprits) == [wallet_of(EVE)]
 
 
 def test_a_report_drops_its_last_findings_rather_than_exceed_the_contracts_limit() -> None:
