@@ -23,8 +23,9 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.accusation_outcome import convictions
 from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.jobs.estimate import audit_seconds, validator_disk_bytes
+from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.inputs import input_bytes
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed, settlement, workbench
@@ -173,7 +174,9 @@ class TrainingJudge(Judge):
             needs_replay = any(reports.hears(accused.number) for accused in round_.accusations)
             if needs_replay and not isinstance(error, UnsuitableJobError):
                 raise  # a captured committee could hide any lie behind evidence that nobody can replay
-            if not needs_replay and not by_jury:
+            if needs_replay:
+                await self._check_ceilings()
+            elif not by_jury:
                 opinion = await self._check_without_model(round_, reports, proposal.result)
                 if opinion.warrants_appeal:
                     return opinion
@@ -183,6 +186,12 @@ class TrainingJudge(Judge):
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
             return Opinion.UNKNOWN if by_jury and proposal.result.total == sum(pay.values()) else Opinion.FALSE
         return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.HOLDS
+
+    async def _check_ceilings(self) -> None:
+        """Raise JobTooLargeError if only a captured committee could have accepted the job, so that nobody checks it."""
+        bench = await self._load()
+        size = await bench.transfer(lambda: input_bytes(self.services.host.ipfs, bench.spec))
+        await bench.transfer(lambda: check_ceilings(self._client.ceilings, bench.spec, size))
 
     async def _check_without_model(self, round_: TrainingRound, vote: Reports, result: Result) -> Opinion:
         """Check the penalties and the document of a result that hears no accusation, but believe its model.

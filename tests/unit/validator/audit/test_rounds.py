@@ -15,6 +15,7 @@ from msgspec import structs
 from hydra_node.chain.bindings.events import Accepted, Accused
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
+from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.ipfs.errors import ContentNotFoundError
@@ -30,7 +31,7 @@ from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.audit.settlement import Finding, Holdings
-from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult
+from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult, UnsuitableJobError
 from tests.support.sandbox import crash_in, hang, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, PEERS, Step, negated, wallet_of
@@ -372,6 +373,22 @@ async def test_a_committee_cannot_escape_an_appeal_by_hearing_an_accusation_that
     lenient = await job.result(round_, vote_of(round_, (QUORUM, Holdings())))
     with pytest.raises(error):  # the agent tries again, and appeals in the end
         await judge_without_sandbox(job, monkeypatch, error)._check(ProposedResult(vote_of(round_), lenient))
+
+
+async def test_a_committee_cannot_escape_an_appeal_by_accepting_a_job_that_fits_no_disk(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    true = job.restart().step()
+    job.accuse(true.signed, true.before)
+    round_ = await job.open_round()
+    lenient = await job.result(round_, vote_of(round_, (QUORUM, Holdings())))
+    framing = ProposedResult(vote_of(round_), replace(lenient, penalties=[conviction(0, ANN)]))
+    judge = judge_without_sandbox(job, monkeypatch, UnsuitableJobError)
+    job.client.ceilings = Ceilings()
+    assert await judge._check(framing) is Opinion.UNKNOWN  # only this validator's disk is full
+    job.client.ceilings = Ceilings(disk=1)
+    with pytest.raises(JobTooLargeError):  # the agent tries again, and appeals in the end
+        await judge._check(framing)
 
 
 async def test_a_validator_without_a_sandbox_does_not_appeal_a_true_dismissal(
