@@ -22,6 +22,7 @@ from benchmarks.support.poisoning_tasks import Task
 from harness import data
 from hydra_node.protocol.jobs import deterrence, pricing
 
+MODE = result.Mode.PAID
 TASKS = {"census": poisoning_tasks.census, "intents": poisoning_tasks.intents, "digits": poisoning_tasks.digits}
 DATASETS = (data.CENSUS, data.INTENTS, data.DIGIT_IMAGES, data.DIGIT_LABELS)
 EQUAL_SPEEDS = (1,) * 8
@@ -84,7 +85,7 @@ def main() -> int:
     if missing:
         parser.error(f"{data.directory()} lacks {', '.join(missing)}; run `make data`, or set {data.VARIABLE}")
 
-    result.Mode.PAID.announce()
+    MODE.announce()
     rows = []
     with threadpool_limits(1):
         for case in arguments.tasks:
@@ -95,7 +96,7 @@ def main() -> int:
                 for metric, values in measure([replace(job, seed=seed) for seed in seeds], repeats_lies=is_default):
                     rows.append(result.row(case, contender, metric, "fraction", values))
                     print(f"  {metric:36}", *(f"{value:6.3f}" for value in values), flush=True)
-    result.write(arguments.json, "poisoning", rows, mode=result.Mode.PAID)
+    result.write(arguments.json, "poisoning", rows, mode=MODE)
 
     limits = {"one_lie": MAX_ONE_LIE, **MAX_COSTS}
     missed = [row for row in rows if row["contender"] == "hydra" and row["max"] > limits.get(row["metric"], 1)]
