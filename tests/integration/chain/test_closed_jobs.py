@@ -23,7 +23,7 @@ def test_a_wallet_joins_only_the_closed_job_that_names_it(network: Network) -> N
     form_committee(client, theirs)
     registration.stake_up_to(client, 2 * TERMS.stake)
     client.history.refresh()
-    assert open_jobs(client, identity) == [ours]
+    assert {ours, theirs}.intersection(open_jobs(client, identity)) == {ours}  # other tests share this chain
 
     registration.join(client, identity, ours)
     with pytest.raises(registration.RegistrationError, match="is closed"):

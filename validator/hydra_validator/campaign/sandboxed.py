@@ -24,7 +24,6 @@ from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee.workers import Workers
-from hydra_validator.scoring import alignment, linalg
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
 
@@ -56,6 +55,8 @@ class CampaignFiles(NamedTuple):
 
 @cache
 def _compile_kernels() -> list[Any]:
+    from hydra_validator.scoring import alignment, linalg  # need the validator extra
+
     return [*compile_kernels(), *linalg.compile_kernels(), *alignment.compile_kernels()]
 
 

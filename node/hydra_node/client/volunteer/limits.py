@@ -100,7 +100,7 @@ class Limits:
             "other programs": when_busy if self.busy_limit < 1 else "keep training",
             "processor": processor,
             "memory": f"{self.memory_limit:,.0f} MB",
-            "upload": f"{upload}; at most {STRANGER_UPLOAD_LIMIT:g} MB/s to strangers",
+            "upload": f"{upload}; at most {STRANGER_UPLOAD_LIMIT:g} MB/s of files to strangers",
         }
 
 
