@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 from msgspec import structs
 
-from hydra_node.chain.bindings.events import Accepted, Accused
+from hydra_node.chain.bindings.events import Accepted, Accused, JobOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
 from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
@@ -441,6 +441,30 @@ async def test_a_flood_is_replayed_after_the_accusations_of_members_and_of_other
 
     await asyncio.gather(*map(replay, accusations))
     assert order == [4, 0, 3, 1, 2]
+
+
+async def test_the_sponsor_has_a_share_that_an_endless_replay_cannot_take(
+    job: RecordedJob, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job.history.emit(JobOpened, job_id=JOB_ID, sponsor=wallet_of("sponsor"))
+    endless, true = (job.accuse_file(job.add(name.encode()), name) for name in ("stranger", "sponsor"))
+    guilty, has_started = Judgment({wallet_of(EVE): Offence.EXECUTION}), asyncio.Event()
+
+    async def compute(subject: str, *_: object) -> Judgment:
+        if subject == f"accusation {endless.number}":
+            has_started.set()
+            await asyncio.Event().wait()
+        return guilty
+
+    async def accuse_later() -> Judgment:
+        await has_started.wait()
+        return await job.bench.judgment(true)
+
+    monkeypatch.setattr("hydra_validator.audit.replay_queue.MIN_SHARE_SECONDS", 0)
+    monkeypatch.setattr(job.bench, "_queue", ReplayQueue(0.02))
+    monkeypatch.setattr(job.bench, "compute", compute)
+    async with asyncio.timeout(60):
+        assert await race(job.bench.judgment(endless), accuse_later()) == guilty
 
 
 @pytest.mark.slow
