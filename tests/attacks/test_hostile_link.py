@@ -32,6 +32,8 @@ from hydra_node.client.config import Config
 from hydra_node.client.join_link import JoinLink
 from hydra_node.client.node import Node
 from hydra_node.client.volunteer import onboarding
+from hydra_node.client.volunteer.__main__ import Service
+from hydra_node.client.volunteer.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import AwaitingFunds, Event
 from hydra_node.p2p.identity import Identity
@@ -172,12 +174,40 @@ def test_a_link_does_not_choose_how_much_of_a_real_token_is_staked(world: World,
     link = JoinLink("", deploy(world.rpc, eve.sender, config.home / "greedy.json", greedy), ()).encode()
     before = holdings(world)
     with pytest.raises(HydraError, match="no default stake"):
-        Client(config, password=PASSWORD).volunteer.start(link, rpc=world.chain.rpc_url)
+        Client(replace(config, wallet="new"), password=PASSWORD).volunteer.start(link, rpc=world.chain.rpc_url)
     assert holdings(world) == before
 
 
 @pytest.mark.slow
+def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: World, config: Config) -> None:
+    link = JoinLink("", world.deployment, ()).encode()
+    rpc = world.chain.rpc_url
+    before = holdings(world)
+    with pytest.raises(HydraError, match="already in use"):
+        Client(config, password=PASSWORD).volunteer.start(link, rpc=rpc, stake=100)
+    assert Config.load(home=config.home).deployment is None
+
+    guest = Client(replace(config, wallet="new"), password=PASSWORD)
+    networks.adopt(guest.session, link, rpc, replace=False)
+    fund(world.client("eve").sender, world.deployment, {guest.address: Funds(ether=10**18, tokens=100 * HYDRA)})
+    later = Client(Config.load(home=config.home), password=PASSWORD)
+    later.volunteer.start(link, rpc=rpc, stake=100)
+    assert later.session.signer.address == guest.address
+    assert holdings(world) == before
+
+    other = JoinLink("", deploy(world.rpc, world.client("eve").sender, config.home / "other.json"), ()).encode()
+    with pytest.raises(HydraError, match="already in use"):
+        later.join(other, rpc=rpc, replace=True)
+    networks.adopt(Client(replace(config, wallet="third"), password=PASSWORD).session, other, rpc, replace=True)
+    enrollment = Enrollment.load(config.home)
+    assert enrollment is not None
+    with pytest.raises(HydraError, match="another network"):
+        Service(config.home, enrollment)._train(later.session.password())
+
+
+@pytest.mark.slow
 def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: World, config: Config) -> None:
+    config = replace(config, home=config.home / "empty", wallet="ann")
     ann = Client(config, password=PASSWORD)
     session = ann.session
     private: list[object] = [Node(session).folder]
@@ -193,7 +223,7 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
             assert JoinLink.parse(ann.invite()).rpc == url
             private += [ann.address, Node(session).folder, chain_name(session.signer.rpc)]
     assert len(set(private)) == len(private)
-    restored = Config(home=config.home / "new", keystore=world.folder / "ann" / "keystore", rpc=eve)
+    restored = Config(home=config.home / "new", keystore=session.keystore, rpc=eve)
     assert Client(restored, password=PASSWORD).address == ann.address
 
 

@@ -136,8 +136,7 @@ class Rehearsal:
         friends.variables |= {"RPC": chain.endpoint.url, "TOKEN": chain.token.address}
         friends.settings["HYDRA_DRAND"] = chain.drand
         await on_each(WITH_WALLETS, lambda machine: friends.run(machine, "hydra-node wallet new"))
-        for machine in WITH_WALLETS:
-            chain.give_ether(friends.address(machine))
+        chain.give_ether(friends.address(SPONSOR))
         await asyncio.to_thread(chain.token.transfer, friends.address(SPONSOR), SUPPLY)
 
         await friends.run(SPONSOR, "hydra-node config set rpc")
@@ -150,6 +149,7 @@ class Rehearsal:
 
         async def welcome(guest: Machine) -> None:
             await friends.run(guest, "hydra-node join", "--yes")
+            chain.give_ether(friends.address(guest))
             await friends.run(SPONSOR, "hydra-node transfer", "--yes", FRIEND=friends.address(guest))
 
         self.say("friends join, and receive tokens")

@@ -5,6 +5,8 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from eth_utils.address import to_checksum_address
+
 from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.contracts.client import ChainClient, open_endpoint
 from hydra_node.chain.contracts.deploy import Parameters, check_parameters
@@ -90,6 +92,9 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClien
     # Named by its content, so that no link can overwrite the file of another network.
     file = session.networks_folder / f"{deployment.fingerprint}.json"
     wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
+    enters_public_network = not offered.rpc and session.config.deployment != file
+    if enters_public_network:
+        wanted["wallet"] = wallet  # or the next command would sign here with the former default wallet
     _check_settings(session, wanted, replace=replace)
     store = session.wallets
     is_new = all(entry.name != wallet for entry in store.list())
@@ -97,6 +102,8 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClien
         store.check_free(wallet)
     chain = open_endpoint(url, deployment, session.accounts_folder)
     verify(chain, deployment)
+    if enters_public_network and not is_new:
+        _require_unused_wallet(session, chain)
     client = ChainClient(chain, deployment)
     session.note(_describe_trust(client))
     using = f"{'a new' if is_new else 'your existing'} wallet {wallet!r}"
@@ -123,6 +130,22 @@ def _choose_endpoint(offered: JoinLink, rpc: str) -> str:
             "since a dishonest endpoint can make you sign away your funds",
         )
     return offered.rpc or rpc
+
+
+def _require_unused_wallet(session: Session, chain: Rpc) -> None:
+    """Raise HydraError if the wallet has ether or a history on this chain.
+
+    A network's token and validators decide how many transactions a node sends, so they can burn all of its ether.
+    """
+    wallet = session.wallet_file
+    sent = chain.w3.eth.get_transaction_count(to_checksum_address(wallet.address))
+    if sent or chain.balance_of(wallet.address):
+        raise HydraError(
+            f"the wallet {wallet.name!r} is already in use on chain {chain.chain_id}, "
+            "and a hostile network could spend all of its ether on gas",
+            remedy="pass --wallet with a new name, and fund that wallet after joining; "
+            f"if {wallet.name!r} is only for this network, then run: hydra-node config set wallet {wallet.name}",
+        )
 
 
 def _describe_trust(client: ChainClient) -> str:

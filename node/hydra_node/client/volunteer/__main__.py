@@ -76,6 +76,8 @@ class Service:
         config = Config.load(home=self.home, wallet=enrollment.wallet)
         session = Session(config, self.on_event, lambda _question: False, password)
         reader = session.reader  # this reports an unreachable chain, for which a daemon would wait in silence
+        if reader.escrow.address != enrollment.escrow:  # a link joined since must not spend this wallet's ether
+            raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")
         self.review_audits(reader)
         folder = Node(session).folder / "training"
         # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.

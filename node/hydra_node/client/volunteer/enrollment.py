@@ -22,7 +22,7 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         address: The wallet's address on this network.
         keyring_entry: The address in the wallet's file, under which its password is saved for all networks.
-        escrow: The address of that contract, by which `start` notices that the trainer runs on an earlier network.
+        escrow: The address of that contract, by which `start` and the trainer notice a change of network.
         min_pay_wei: As `min_pay` in `TrainerOptions`.
         variables: The settings that were not from the configuration file, as environment variables.
     """
