@@ -507,7 +507,7 @@ def describe_trust(spec: TrainingSpec, trainers: Sequence[str]) -> dict[str, str
     elif spec.min_trainers < MIN_COMPARED:
         lines["risk"] = (
             f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound a false update by "
-            f"comparing it with the others; that takes --min-trainers {MIN_COMPARED}"
+            f"comparing it with the others; that takes --min-trainers {MIN_COMPARED}, and machines of similar speed"
         )
     return lines
 
