@@ -226,6 +226,8 @@ class Reduction:
         if self.record is None:
             return True
         limits = dict(zip(self.record.shards, self.record.shard_limits, strict=False))
+        # The leader would not take a shard from itself. The limit on the whole result holds it, and has it replaced.
+        limits.pop(self._view.leader, None)
         return part.spec_id == self.spec_id and part.total.norm <= limits.get(owner, math.inf)
 
     def receive_part(self, part: Part) -> None:

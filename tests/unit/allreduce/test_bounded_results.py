@@ -44,6 +44,8 @@ class OwnsEverything(Proposer):
         self.context.speeds.assign = lambda *_: Assignment((self.context.me,), (1,), 0.0)  # type: ignore[method-assign,assignment]
         super()._plan(proposal)
 
+
+class LiftsItsLimit(OwnsEverything):
     def _propose(self, proposal: Proposal, record: Record) -> None:
         if isinstance(record, StepRecord):
             record = msgspec.structs.replace(record, shard_limits=(math.inf,))
@@ -70,8 +72,9 @@ def test_an_owners_long_sum_is_replaced(factor: float, spared: str) -> None:
 
 
 @pytest.mark.parametrize("factor", [4.0, math.nan])
-def test_a_leader_that_owns_everything_cannot_dictate_the_result(factor: float) -> None:
-    simulator = run_with("peer00", slot_class=lying_owner(factor), proposer_class=OwnsEverything)
+@pytest.mark.parametrize("leader", [OwnsEverything, LiftsItsLimit])
+def test_a_leader_that_owns_everything_cannot_dictate_the_result(leader: type[Proposer], factor: float) -> None:
+    simulator = run_with("peer00", slot_class=lying_owner(factor), proposer_class=leader)
     log = simulator.machines["peer01"].member.log
     assert log is not None and log.view.leader != "peer00"
 

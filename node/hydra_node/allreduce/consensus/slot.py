@@ -408,7 +408,7 @@ class Slot:
             return
         record, vector = result
         if not _is_bounded(record, math.hypot(*(current.parts[owner].total.norm for owner in record.shards))):
-            # Every part is within the limit that the leader has set for it, so those limits were false.
+            # The others' parts are within the limits that the leader has set, so those or its own part are false.
             self._distrust(self.view.leader, "its result is longer than its contributions allow")
             return
         self.staged[records.digest(record)] = (record, vector)
