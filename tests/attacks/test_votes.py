@@ -150,7 +150,7 @@ async def test_silent_providers_do_not_make_a_jury_cut_the_pay(
         coalition(job, "ann") as ann,
         contextlib.AsyncExitStack() as stack,
     ):
-        juror = job.validate("juror", stake=2000 * HYDRA)
+        juror = job.validate("juror", stake=2000 * HYDRA, discovers=True)
         swarm = await ann.swarm()
         await job.until(lambda: juror.reported("staked"), "the juror's stake")
         moles = []

@@ -88,3 +88,18 @@ async def test_a_node_looks_past_trainers_for_a_relay(count: int) -> None:
         await home.reachability.observe([address_of(node) for node in (*trainers, validator)])
         advertised = addresses([address_of(home)], home.reachability.reports)
         assert [each.relay for each in advertised if each.relay] == [validator.peer_id]
+
+
+async def test_a_validator_gets_a_block_from_another_without_waiting_for_strangers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    full, empty = BlockStore(tmp_path / "member"), BlockStore(tmp_path / "juror")
+    full.put(CID, BLOCK)
+    async with peer() as member, peer() as juror:
+        BlockExchange(member, full)
+        await juror.connect(address_of(member))
+        juror.partners = frozenset({member.peer_id, juror.peer_id})
+        monkeypatch.setattr("hydra_node.p2p.exchange.blocks.LOOKUP_SECONDS", 3600)
+        monkeypatch.setattr(juror.dht, "find", lambda *_: asyncio.Event().wait())
+        await BlockExchange(juror, empty).fetch(CID)
+    assert empty.get(CID) == BLOCK

@@ -32,6 +32,7 @@ from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import accusations, pace, registration
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import TrainingJob, load
+from hydra_node.protocol.jobs.rendezvous import discover_peers
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.trainer.agent import BannedError, train
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -101,13 +102,14 @@ class AuditedJob:
             self._clients[name] = self.sponsor if name == "sponsor" else self.world.client(name)
         return self._clients[name]
 
-    def validate(self, name: str, kind: type[JobAgent] = JobAgent, stake: int = 0) -> Agent:
-        """Start or restart a validator."""
+    def validate(self, name: str, kind: type[JobAgent] = JobAgent, stake: int = 0, *, discovers: bool = False) -> Agent:
+        """Start or restart a validator. One that `discovers` finds the others on chain, as the command does."""
         agent, client = self._agent(name), self.client(name)
 
         async def work(host: Host) -> None:
             services = Services.create(host, client, agent.report)
-            await Validator(services, SecretStore(agent.folder / "secrets"), stake, agent_class=kind).run()
+            async with discover_peers(host.node, client) if discovers else contextlib.nullcontext():
+                await Validator(services, SecretStore(agent.folder / "secrets"), stake, agent_class=kind).run()
 
         agent.start(self.host, work)
         return agent

@@ -146,7 +146,7 @@ class BlockExchange:
             ) from error
 
     async def candidates(self, cid: Cid, *, exhaustive: bool = True) -> AsyncIterator[Sequence[PeerId]]:
-        """Yield groups of peers to try: holders of the parent block, providers, then recent and connected peers.
+        """Yield groups of peers to try: holders of the parent block, fellow validators, providers, then the rest.
 
         If `exhaustive`, these include every connection, since Sybils could fill any shorter list.
         """
@@ -160,6 +160,12 @@ class BlockExchange:
         parent_holders = fresh(self._parents.get(cid.digest, ()))
         if parent_holders:
             yield self._rotated(parent_holders)
+        if exhaustive and self._node.peer_id in self._node.partners:
+            # A validator asks the other validators first. Anybody can prolong a lookup, or announce a file and stay
+            # silent, and a file that misses a vote's deadline counts as withheld.
+            partners = fresh(peer for peer in self._node.peers if peer in self._node.partners)
+            if partners:
+                yield self._rotated(partners)
         announced: list[PeerId] = []
         with contextlib.suppress(TimeoutError):  # Sybils can prolong a lookup
             # Not `wait_for`, which before Python 3.12 drops a cancellation that coincides with the result.
