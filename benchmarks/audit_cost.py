@@ -31,8 +31,8 @@ from benchmarks.support.result import Row
 from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
 from examples.demo.cluster import SPONSOR, Cluster, Node
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make, parse
+from hydra_node.models.hyperparameters import AUDIT_RATE
 from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing
-from hydra_node.roles.sponsor.options import AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import Timing
 

@@ -38,9 +38,9 @@ from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.models import builtin, packaging
+from hydra_node.models.recipe import SmallModel
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor import networks, packaging
-from hydra_node.roles.sponsor.recipe import SmallModel
 from hydra_node.system import allocator
 
 MODE = result.Mode.UNPAID
@@ -113,9 +113,9 @@ class ContendedWorkload(RecordingWorkload):
 def write_network(folder: Path) -> tuple[list[Path], Counts]:
     """Write the program of the demo's network into a new folder, and return its files and sizes."""
     with seeded(0):
-        module = networks.build(SmallModel.CNN, (8, 8), classes=10)
+        module = builtin.build(SmallModel.CNN, (8, 8), classes=10)
     folder.mkdir(parents=True)
-    counts = packaging.package(folder, module, networks.network_loss, FEEDS, micro_batch=MICRO_BATCH)
+    counts = packaging.package(folder, module, builtin.network_loss, FEEDS, micro_batch=MICRO_BATCH)
     return list(folder.iterdir()), counts
 
 

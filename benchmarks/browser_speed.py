@@ -22,8 +22,8 @@ from harness.browser_engine import Brand, BrowserEngine, browser_engine
 from harness.browser_jobs import MODELS, cnn_program, pretrained_program, random_samples
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
-from hydra_node.web.gateway.download import prepare_download
-from hydra_node.web.gateway.protocol import result_digest
+from hydra_node.gateway.compute.download import prepare_download
+from hydra_node.gateway.protocol import result_digest
 
 MODE = result.Mode.LOCAL
 NAMES = ("cnn", *MODELS)

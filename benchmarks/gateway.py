@@ -35,12 +35,12 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.gateway.compute.pool import ComputeOptions
+from hydra_node.gateway.devices import DEFAULT_CAP
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger
 from hydra_node.protocol.jobs import pace, pricing
 from hydra_node.protocol.jobs.job import StoredJob
-from hydra_node.web.gateway.devices import DEFAULT_CAP
-from hydra_node.web.gateway.pay.bonds import WageTerms
-from hydra_node.web.gateway.pay.ledger import Ledger
-from hydra_node.web.gateway.pool import ComputeOptions
 
 MODE = result.Mode.LOCAL
 PARAMETERS = 483_466

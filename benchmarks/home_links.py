@@ -79,15 +79,15 @@ from harness.offline import offline_ipfs
 from harness.processes import receive
 from hydra_node.compute.engine.evaluate import evaluate, read_checkpoint
 from hydra_node.compute.engine.workload import Timing
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
+from hydra_node.models.huggingface.base_model import locate
+from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs.job import final_checkpoint
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.base_model import locate
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from hydra_node.system import allocator
 
 MODE = result.Mode.PAID

@@ -51,7 +51,7 @@ def load(options: argparse.Namespace, dtype: str):
     import torch
     import transformers
 
-    from hydra_node.roles.sponsor import base_model
+    from hydra_node.models.huggingface import base_model
 
     torch.set_num_threads(options.threads)
     torch.manual_seed(0)
@@ -72,11 +72,12 @@ def text(tokens: int, vocabulary: int) -> np.ndarray:
 
 def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], Figures]:
     """Write the program into `folder`, and return its sizes and what the planner counts."""
-    from hydra_node.roles.sponsor import base_model, packaging
-    from hydra_node.roles.sponsor.memory_plan import Budget, MemoryPlanner
-    from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
-    from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
-    from hydra_node.roles.sponsor.tasks.text import PADDING, token_label_feed
+    from hydra_node.models import packaging
+    from hydra_node.models.huggingface import base_model
+    from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+    from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
+    from hydra_node.models.memory_plan import Budget, MemoryPlanner
+    from hydra_node.models.recipe import Task, TransformersRecipe
 
     model = load(options, "auto")
     vocabulary = model.get_input_embeddings().num_embeddings

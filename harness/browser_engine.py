@@ -23,9 +23,9 @@ import psutil
 
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.web.gateway.download import Download
-from hydra_node.web.gateway.protocol import encode_micro_batch
-from hydra_node.web.gateway.server import HEADERS, STATIC
+from hydra_node.gateway.compute.download import Download
+from hydra_node.gateway.protocol import encode_micro_batch
+from hydra_node.gateway.server import HEADERS, STATIC
 
 START_SECONDS = 90
 ANSWER_SECONDS = 600

@@ -16,14 +16,15 @@ from hydra_node.compute.engine.tab_memory import PHONE_BYTES
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
-from hydra_node.roles.sponsor import base_model, networks
-from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss
-from hydra_node.roles.sponsor.memory_plan import Budget
-from hydra_node.roles.sponsor.packaging import trace
-from hydra_node.roles.sponsor.recipe import SmallModel, Task, TransformersRecipe
-from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
-from hydra_node.roles.sponsor.tasks.labeling import TextClassification
-from hydra_node.roles.sponsor.tasks.text import PADDING
+from hydra_node.models import builtin
+from hydra_node.models.draft import IGNORE_INDEX, classification_loss
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.labeling import TextClassification
+from hydra_node.models.huggingface.tasks.text import PADDING
+from hydra_node.models.memory_plan import Budget
+from hydra_node.models.packaging import trace
+from hydra_node.models.recipe import SmallModel, Task, TransformersRecipe
 
 CLASSES = 10
 _LABEL = Feed(name="label", dtype="int32", minimum=0, maximum=CLASSES - 1)
@@ -50,9 +51,9 @@ MODELS = {
 def cnn_program(folder: Path, shape: tuple[int, ...], micro_batch: int = 16) -> Program:
     """Write the program of `--model cnn` into an empty folder."""
     with seeded(1):
-        module = networks.build(SmallModel.CNN, shape, CLASSES)
+        module = builtin.build(SmallModel.CNN, shape, CLASSES)
     feeds = [Feed(name="input", dtype="float32", shape=shape), _LABEL]
-    return _program(folder, module, networks.network_loss, feeds, micro_batch=micro_batch, buckets=(0,))
+    return _program(folder, module, builtin.network_loss, feeds, micro_batch=micro_batch, buckets=(0,))
 
 
 def pretrained_program(folder: Path, pretrained: Pretrained) -> Program:

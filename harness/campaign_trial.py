@@ -8,8 +8,8 @@ import numpy as np
 
 from harness import lots
 from harness.lots import Corpus, Lot
-from hydra_node.client.reference import load_located, locate_models
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
 
 REFERENCE, LOT, POPULATION = 500, 200, 4000

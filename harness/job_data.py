@@ -11,14 +11,14 @@ from numpy.typing import NDArray
 from examples.demo.cluster import Cluster, Outcome
 from examples.demo.finetune_job import export_and_read, sample_origins
 from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.inputs import open_program
-from hydra_node.roles.sponsor.export import read_recipe, save_model
-from hydra_node.roles.sponsor.recipe import TransformersRecipe
+from hydra_node.models.recipe import TransformersRecipe
+from hydra_node.models.saving import read_recipe, save_model
 
 
 class JobData(NamedTuple):

@@ -18,8 +18,8 @@ from harness.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.roles.sponsor import token_rows
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.models.huggingface import token_rows
+from hydra_node.models.recipe import Task
 
 IGNORE = -100
 MICRO_BATCH = 32

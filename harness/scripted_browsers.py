@@ -23,14 +23,14 @@ from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient
+from hydra_node.gateway import protocol
+from hydra_node.gateway.compute.download import prepare_download
+from hydra_node.gateway.compute.pool import ComputeOptions
+from hydra_node.gateway.compute.routes import ComputeService
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.server import Gateway
 from hydra_node.protocol.jobs.job import StoredJob
-from hydra_node.web.gateway import protocol
-from hydra_node.web.gateway.compute import ComputeService
-from hydra_node.web.gateway.download import prepare_download
-from hydra_node.web.gateway.pay import invitations
-from hydra_node.web.gateway.pay.ledger import Ledger
-from hydra_node.web.gateway.pool import ComputeOptions
-from hydra_node.web.gateway.server import Gateway
 
 GATEWAY = Wallet.from_key(b"\1" * 32)
 JOB_ID = 1

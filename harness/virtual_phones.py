@@ -14,11 +14,11 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.web.gateway.pay import invitations
-from hydra_node.web.gateway.pay.bonds import WageTerms
-from hydra_node.web.gateway.pay.ledger import Ledger, Visitor
-from hydra_node.web.gateway.pool import Browser, BrowserPool, ComputeOptions
-from hydra_node.web.gateway.protocol import Answer, Assignment, result_digest
+from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger, Visitor
+from hydra_node.gateway.protocol import Answer, Assignment, result_digest
 
 Behavior = Callable[[Gradient], Gradient | None]
 """What a phone makes of a correct result. None is no answer, now or later."""

@@ -16,12 +16,12 @@ from torch import Tensor
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.roles.sponsor import base_model
-from hydra_node.roles.sponsor.draft import IGNORE_INDEX, classification_loss, token_loss
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
-from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
-from hydra_node.roles.sponsor.tasks.labeling import TextClassification
-from hydra_node.roles.sponsor.tasks.text import PADDING, text_inputs
+from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.labeling import TextClassification
+from hydra_node.models.huggingface.tasks.text import PADDING, text_inputs
+from hydra_node.models.recipe import Task, TransformersRecipe
 
 PAGE = Path(__file__).parents[1] / "docs/reference/models.md"
 LENGTHS = (21, 13, 4)

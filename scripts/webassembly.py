@@ -20,8 +20,8 @@ from numba.core.registry import cpu_target
 from hydra_node.compute import exact
 from hydra_node.compute.exact.fused import machine, simd
 from hydra_node.compute.exact.fused.instructions import REGISTERS
-from hydra_node.web.gateway.image import MODULE_BYTES
-from hydra_node.web.gateway.server import STATIC
+from hydra_node.gateway.compute.image import MODULE_BYTES
+from hydra_node.gateway.server import STATIC
 
 MODULES = {STATIC / "exact/machine.wasm": [], STATIC / "exact/machine-shared.wasm": ["--shared-memory"]}
 """The outputs, with their options for the linker. The code is the same, but a module accepts one kind of memory."""

@@ -22,9 +22,9 @@ from hydra_node.compute import spec as specs
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, norm
-from hydra_node.roles.sponsor import networks, options
-from hydra_node.roles.sponsor.links import Links
-from hydra_node.roles.sponsor.recipe import SmallModel
+from hydra_node.models import builtin, hyperparameters, options
+from hydra_node.models.recipe import SmallModel
+from hydra_node.roles.sponsor.jobs.links import Links
 
 SAMPLES_PER_SECOND = 1000
 STARTS = (0.1, 0.4, 0.7, 0.9)
@@ -64,7 +64,9 @@ class Job:
     def spec(self) -> specs.TrainingSpec:
         size = len(self._initial_parameters)
         chosen = options.TrainingOptions(min_trainers=len(self.speeds), seed=self.seed)
-        fields = options.schedule(chosen, options.mlp_defaults(self.task.inputs), self.task.training_rows, 0, size)
+        fields = hyperparameters.schedule(
+            chosen, hyperparameters.mlp_defaults(self.task.inputs), self.task.training_rows, 0, size
+        )
         draft = specs.make(dataset="-", program="-", parameters=size, first_gradient=specs.UNKNOWN_DIGEST, **fields)
         planned = Links("home").adapt(draft, SAMPLES_PER_SECOND)
         assert planned.local is None, "an open job is synchronous by default"
@@ -100,7 +102,7 @@ class Job:
     @cached_property
     def _initial_parameters(self) -> Vector:
         with seeded(self.seed):
-            module = networks.build(SmallModel.MLP, (self.task.inputs,), self.task.classes)
+            module = builtin.build(SmallModel.MLP, (self.task.inputs,), self.task.classes)
         return parameters_to_vector(module.parameters()).detach().numpy()
 
     @cached_property

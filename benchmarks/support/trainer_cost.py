@@ -16,13 +16,13 @@ from harness.plain_finetune import PlainModel
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.datasets import importing
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.options import Note, TrainingOptions
+from hydra_node.models.options import Note, TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 
 TRAINERS = (2, 4)
 Figures = dict[str, defaultdict[str, float]]

@@ -19,6 +19,7 @@ from examples.demo.facts import MissingDataError
 from examples.demo.finetune_job import ModelKind
 from examples.demo.screen import Screen, print_table
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Column, Row, with_role
@@ -26,9 +27,9 @@ from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs.inputs import open_program
-from hydra_node.roles.sponsor.export import describe_metrics, read_recipe, save_model
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
+from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.models.saving import read_recipe, save_model
+from hydra_node.roles.sponsor.jobs.export import describe_metrics
 
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TRAINING_SECONDS = 30

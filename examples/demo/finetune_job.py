@@ -19,11 +19,12 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.sharded import open_dataset
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.huggingface.base_model import locate
+from hydra_node.models.hyperparameters import MAX_DEFAULT_BATCH
+from hydra_node.models.options import InvalidRequestError, Note
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.estimate import PARAMETERS_PER_SECOND
 from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.roles.sponsor.base_model import locate
-from hydra_node.roles.sponsor.options import MAX_DEFAULT_BATCH, InvalidRequestError, Note
 from hydra_node.system.supervisor import Event
 
 T = TypeVar("T")

@@ -8,16 +8,15 @@ import asyncio
 from pathlib import Path
 
 from hydra_node import JobRequest, Outcome
-from hydra_node.client.inputs import training_data
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.export import TrainedModel
-from hydra_node.roles.sponsor.outcome.measuring import measure
-from hydra_node.roles.sponsor.outcome.records import Holdout
+from hydra_node.roles.sponsor.jobs import planner, training_data
+from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
+from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+from hydra_node.roles.sponsor.jobs.export import TrainedModel
 from hydra_node.system.filesystem import scratch_folder
 
 NO_JOB = 0

@@ -10,7 +10,8 @@ from rich.text import Text
 from examples.demo.checks import Report
 from examples.demo.participants import Part
 from examples.demo.tables import NEGLECTED
-from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.system.terminal import pluralize
 
 COLUMNS = 100
 _MAX_FAILURES = 4

@@ -31,96 +31,96 @@ from hydra_node.system import extras
 
 if TYPE_CHECKING:
     from hydra_node import events as events
-    from hydra_node.client.account import Balance as Balance
-    from hydra_node.client.account import Transaction as Transaction
-    from hydra_node.client.background import NodeStatus as NodeStatus
     from hydra_node.client.campaigns import Campaign as Campaign
     from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
     from hydra_node.client.client import Client as Client
-    from hydra_node.client.config import Config as Config
     from hydra_node.client.datasets import Dataset as Dataset
-    from hydra_node.client.diagnosis import Finding as Finding
     from hydra_node.client.jobs import Job as Job
     from hydra_node.client.jobs import JobStatus as JobStatus
-    from hydra_node.client.listing import Summary as Summary
-    from hydra_node.client.operation import Operation as Operation
-    from hydra_node.client.quote import PaymentOptions as PaymentOptions
-    from hydra_node.client.requests import CampaignRequest as CampaignRequest
-    from hydra_node.client.requests import JobRequest as JobRequest
     from hydra_node.client.storage import Storage as Storage
     from hydra_node.client.submissions import Submission as Submission
     from hydra_node.client.submissions import SubmissionStatus as SubmissionStatus
-    from hydra_node.client.volunteer.activity import Activity as Activity
-    from hydra_node.client.volunteer.earnings import Earning as Earning
-    from hydra_node.client.volunteer.handle import Volunteer as Volunteer
-    from hydra_node.client.volunteer.handle import VolunteerStatus as VolunteerStatus
-    from hydra_node.client.volunteer.limits import Limits as Limits
+    from hydra_node.client.volunteer import Volunteer as Volunteer
+    from hydra_node.client.volunteer import VolunteerStatus as VolunteerStatus
     from hydra_node.compute.exact.seeding import seeded as seeded
     from hydra_node.compute.exact_trainer import ExactTrainer as ExactTrainer
     from hydra_node.compute.spec import AdamWSpec as AdamWSpec
     from hydra_node.compute.spec import SgdSpec as SgdSpec
+    from hydra_node.daemon.activity import Activity as Activity
+    from hydra_node.daemon.background import NodeStatus as NodeStatus
+    from hydra_node.daemon.earnings import Earning as Earning
+    from hydra_node.daemon.limits import Limits as Limits
+    from hydra_node.dashboard.service import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
+    from hydra_node.gateway.devices import GatewayDevices as GatewayDevices
+    from hydra_node.gateway.pay.invitations import Invitation as Invitation
+    from hydra_node.gateway.service import GatewayOptions as GatewayOptions
+    from hydra_node.gateway.service import run_gateway as run_gateway
+    from hydra_node.models.builtin import classify as classify
+    from hydra_node.models.options import TrainingOptions as TrainingOptions
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
-    from hydra_node.roles.sponsor.networks import classify as classify
-    from hydra_node.roles.sponsor.options import TrainingOptions as TrainingOptions
-    from hydra_node.roles.sponsor.outcome.results import Outcome as Outcome
-    from hydra_node.roles.sponsor.review.submissions import Review as Review
-    from hydra_node.roles.sponsor.review.submissions import ReviewedItem as ReviewedItem
-    from hydra_node.roles.sponsor.review.submissions import ReviewedSubmission as ReviewedSubmission
+    from hydra_node.roles.participant.account import Balance as Balance
+    from hydra_node.roles.participant.account import Transaction as Transaction
+    from hydra_node.roles.participant.diagnosis import Finding as Finding
+    from hydra_node.roles.participant.listing import Summary as Summary
+    from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
+    from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
+    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedItem as ReviewedItem
+    from hydra_node.roles.sponsor.campaigns.review.submissions import ReviewedSubmission as ReviewedSubmission
+    from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome as Outcome
+    from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
+    from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions
+    from hydra_node.session.config import Config as Config
+    from hydra_node.session.operation import Operation as Operation
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
-    from hydra_node.web.dashboard.service import run_dashboard as run_dashboard
-    from hydra_node.web.gateway.devices import GatewayDevices as GatewayDevices
-    from hydra_node.web.gateway.pay.invitations import Invitation as Invitation
-    from hydra_node.web.gateway.service import GatewayOptions as GatewayOptions
-    from hydra_node.web.gateway.service import run_gateway as run_gateway
 
 _MODULES = {
-    "Activity": "client.volunteer.activity",
+    "Activity": "daemon.activity",
     "AdamWSpec": "compute.spec",
-    "Balance": "client.account",
+    "Balance": "roles.participant.account",
     "Campaign": "client.campaigns",
     "CampaignInvitation": "protocol.campaigns.invitations",
-    "CampaignRequest": "client.requests",
+    "CampaignRequest": "roles.sponsor.campaigns.request",
     "CampaignStatus": "client.campaigns",
     "Client": "client.client",
-    "Config": "client.config",
+    "Config": "session.config",
     "Dataset": "client.datasets",
-    "Earning": "client.volunteer.earnings",
+    "Earning": "daemon.earnings",
     "ExactTrainer": "compute.exact_trainer",
-    "Finding": "client.diagnosis",
-    "GatewayDevices": "web.gateway.devices",
-    "GatewayOptions": "web.gateway.service",
+    "Finding": "roles.participant.diagnosis",
+    "GatewayDevices": "gateway.devices",
+    "GatewayOptions": "gateway.service",
     "HydraError": "errors",
-    "Invitation": "web.gateway.pay.invitations",
+    "Invitation": "gateway.pay.invitations",
     "Job": "client.jobs",
-    "JobRequest": "client.requests",
+    "JobRequest": "roles.sponsor.jobs.request",
     "JobStatus": "client.jobs",
-    "Limits": "client.volunteer.limits",
-    "ReviewedSubmission": "roles.sponsor.review.submissions",
-    "ReviewedItem": "roles.sponsor.review.submissions",
-    "NodeStatus": "client.background",
-    "Operation": "client.operation",
-    "Outcome": "roles.sponsor.outcome.results",
-    "PaymentOptions": "client.quote",
+    "Limits": "daemon.limits",
+    "ReviewedSubmission": "roles.sponsor.campaigns.review.submissions",
+    "ReviewedItem": "roles.sponsor.campaigns.review.submissions",
+    "NodeStatus": "daemon.background",
+    "Operation": "session.operation",
+    "Outcome": "roles.sponsor.jobs.evaluate.results",
+    "PaymentOptions": "roles.sponsor.jobs.request",
     "ReadOptions": "datasets.readers",
-    "Review": "roles.sponsor.review.submissions",
+    "Review": "roles.sponsor.campaigns.review.submissions",
     "SgdSpec": "compute.spec",
     "Storage": "client.storage",
     "Submission": "client.submissions",
     "SubmissionStatus": "client.submissions",
-    "Summary": "client.listing",
+    "Summary": "roles.participant.listing",
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",
-    "TrainingOptions": "roles.sponsor.options",
-    "Transaction": "client.account",
-    "Volunteer": "client.volunteer.handle",
-    "VolunteerStatus": "client.volunteer.handle",
-    "classify": "roles.sponsor.networks",
-    "run_dashboard": "web.dashboard.service",
-    "run_gateway": "web.gateway.service",
+    "TrainingOptions": "models.options",
+    "Transaction": "roles.participant.account",
+    "Volunteer": "client.volunteer",
+    "VolunteerStatus": "client.volunteer",
+    "classify": "models.builtin",
+    "run_dashboard": "dashboard.service",
+    "run_gateway": "gateway.service",
     "seeded": "compute.exact.seeding",
     "train": "swarm.huggingface",
 }

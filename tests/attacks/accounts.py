@@ -10,11 +10,12 @@ from tempfile import TemporaryDirectory
 from hydra_node.chain.bindings.events import Accepted, JobEnded, JobOpened, JobUpdated, Slashed
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import pace, verification
+from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import certified_samples
+from hydra_node.runner import verification
+from hydra_node.runner.sandbox import JobSandbox
 from tests.support.validator.audited_job import FEE, AuditedJob
 
 TICKETS = 18

@@ -14,9 +14,9 @@ from hydra_node.chain.bindings.events import JobOpened, TrainerBanned, TrainerJo
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
 from hydra_node.p2p.tasks import in_background
-from hydra_node.web.gateway.pay.bonds import WageTerms
-from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import Event, is_
 from tests.support.validator.audited_job import STAKE, audited_job

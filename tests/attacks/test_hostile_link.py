@@ -26,18 +26,18 @@ from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.transactions import FeeCapError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.client import networks
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
-from hydra_node.client.join_link import JoinLink
-from hydra_node.client.node import Node
-from hydra_node.client.volunteer import onboarding
-from hydra_node.client.volunteer.__main__ import Service
-from hydra_node.client.volunteer.enrollment import Enrollment
+from hydra_node.daemon import onboarding
+from hydra_node.daemon.__main__ import Service
+from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.errors import HydraError
 from hydra_node.events import AwaitingFunds, Event
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.handshake import make_certificate, server_context
+from hydra_node.roles.participant import networks
+from hydra_node.roles.participant.join_link import JoinLink
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
 from tests.support.validator.validators import HYDRA, PASSWORD, World, running_world
 
 

@@ -10,15 +10,16 @@ import pytest
 
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.datasets.items import pack
+from hydra_node.gateway.compute import sandboxed as gateway
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
+from hydra_node.models import saving
+from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.jobs import export
+from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.sandbox.process import call_once
-from hydra_node.web.gateway import sandboxed as gateway
 from hydra_validator.audit import sandboxed as audit
 from hydra_validator.campaign import sandboxed as campaign
 from hydra_validator.committee.workers import Workers
@@ -72,7 +73,7 @@ def test_an_export_holds_no_code(job: RecordedJob, tmp_path: Path, monkeypatch: 
     monkeypatch.setattr(export, "_rebuild", escapes.plant_modules)
     folder = tmp_path / "export"
     folder.mkdir()
-    export.save_model(job.job.program, job.model.parameters, folder)
+    saving.save_model(job.job.program, job.model.parameters, folder)
     assert [each.name for each in folder.rglob("*")] == ["config.json"]
 
 

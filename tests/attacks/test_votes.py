@@ -22,10 +22,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.p2p.host import Host, read_api_address
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs.accusations import Judgment, evidence_limit
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
-from hydra_node.protocol.jobs.replay import Offence
+from hydra_node.runner.accusations import Judgment, evidence_limit
+from hydra_node.runner.replay import Offence
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.settlement import Finding, Holdings
 from hydra_validator.committee.judge import Inputs, ProposedResult

@@ -23,9 +23,9 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.base import JobEvent
+from hydra_node.models.huggingface import base_model
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.roles.sponsor import base_model
-from hydra_node.roles.sponsor.review import moderation
+from hydra_node.roles.sponsor.campaigns.review import moderation
 from hydra_node.system.filesystem import private_directory
 from tests.rehearsal import books
 from tests.rehearsal.chain import CHAIN_ID, SUPPLY, PublicChain, public_chain

@@ -41,7 +41,7 @@ SUITES = (
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
     Suite("network", ("tests/integration",)),
     Suite("dashboard", ("tests/browser",)),
-    Suite("gateway", ("tests/browser/gateway", "tests/integration/web"), parts=2),
+    Suite("gateway", ("tests/browser/gateway", "tests/integration/gateway", "tests/integration/dashboard"), parts=2),
     Suite("faults", ("tests/faults",)),
     Suite("scoring", ("tests/unit/validator/scoring",)),
     Suite("units", ("tests/unit",)),

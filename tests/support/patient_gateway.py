@@ -9,9 +9,9 @@ from typing import Any
 from unittest import mock
 
 from hydra_node.cli.main import main
-from hydra_node.web.gateway.pool import Browser, BrowserPool, _Wave
-from hydra_node.web.gateway.protocol import Answer
-from hydra_node.web.gateway.schedule import Pace
+from hydra_node.gateway.compute.pool import Browser, BrowserPool, _Wave
+from hydra_node.gateway.compute.schedule import Pace
+from hydra_node.gateway.protocol import Answer
 
 
 class PatientPool(BrowserPool):
@@ -47,5 +47,5 @@ class PatientPool(BrowserPool):
 
 
 if __name__ == "__main__":
-    with mock.patch("hydra_node.web.gateway.compute.BrowserPool", PatientPool):
+    with mock.patch("hydra_node.gateway.compute.routes.BrowserPool", PatientPool):
         main()

@@ -6,7 +6,7 @@ from typing import Any
 
 import transformers
 
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.models.recipe import Task
 
 
 def predict(task: Task, folder: Path, inputs: Sequence[Any]) -> list[str]:

@@ -17,7 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.roles.sponsor.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from tests.support.ipfs.datasets import entry_of
 from tests.support.ipfs.files import import_file
 

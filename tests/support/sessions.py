@@ -4,9 +4,9 @@ from pathlib import Path
 from typing import Any
 
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
-from hydra_node.client.node import Node
 from hydra_node.events import Listener, show
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
 
 
 def client_on(chain: Any, home: Path, on_event: Listener = show) -> Client:

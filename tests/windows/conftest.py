@@ -12,8 +12,8 @@ from typing import IO
 import pytest
 
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
-from hydra_node.client.node import Node
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
 from tests.support.commands import PASSWORD, Event, run_in
 from tests.support.paths import ROOT
 
@@ -22,9 +22,9 @@ WINE = ROOT / "build" / "windows"
 KILL = """
 import sys, pathlib, psutil
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
-from hydra_node.client.node import Node
-from hydra_node.client.registry import processes
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
+from hydra_node.session.registry import processes
 for record in processes(pathlib.Path(sys.argv[1])).values():
     process = psutil.Process(record.pid)
     # Wine starts its desktop, which all programs share, as a child of the first one that needs it.

@@ -7,7 +7,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
+from hydra_node.session.config import Config
 from hydra_node.system import supervisor
 from hydra_node.system.processes import KILL
 from tests.support.commands import Event, client_of, run_in, save, until

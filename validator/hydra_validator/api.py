@@ -1,12 +1,12 @@
 """Run a validator, or check a result, from Python."""
 
 from hydra_node.chain.enums import Role
-from hydra_node.client.account import Amount, confirm_stake
 from hydra_node.client.client import Client
-from hydra_node.client.node import Node
-from hydra_node.client.operation import Operation
 from hydra_node.events import Listener
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
+from hydra_node.roles.participant.account import Amount, confirm_stake
+from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
 from hydra_node.system import extras
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach

@@ -138,8 +138,3 @@ def format_gas_price(wei: int) -> str:
 def format_coin(wei: int, rounding: Rounding = "down") -> str:
     """Format an amount of the native coin, as in "0.98 ETH"."""
     return ETHER.format(wei, rounding)
-
-
-def pluralize(count: int, noun: str) -> str:
-    """Format a count with its noun: "1 item", "2 items"."""
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

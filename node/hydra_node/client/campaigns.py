@@ -10,8 +10,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.client import submissions
 from hydra_node.client.datasets import Dataset
-from hydra_node.client.escrow import Escrowed, EscrowStatus, find_policy, resume
-from hydra_node.client.node import Node
+from hydra_node.client.escrow import Escrowed, EscrowStatus
 from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
@@ -22,12 +21,15 @@ from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
-from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import key_of, new_link
-from hydra_node.roles.sponsor import inviting
+from hydra_node.roles.participant.documents import find_policy
+from hydra_node.roles.sponsor.campaigns import inviting
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.roles.sponsor.following import resume
 from hydra_node.roles.sponsor.funding import Sponsor
-from hydra_node.roles.sponsor.review.submissions import Review
+from hydra_node.session.node import Node
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -13,31 +13,33 @@ from typing import TYPE_CHECKING, Literal
 
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
-from hydra_node.client import account, background, listing
-from hydra_node.client.account import Amount, Balance, Transaction, parse_role
-from hydra_node.client.arguments import require_type
-from hydra_node.client.config import Config
-from hydra_node.client.listing import NoSuchJobError, Summary
-from hydra_node.client.node import Node
-from hydra_node.client.operation import Operation
-from hydra_node.client.session import Session
+from hydra_node.daemon import background
 from hydra_node.events import Deployed, Listener, NetworkJoined, Plan
+from hydra_node.roles.participant import account, listing
+from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
+from hydra_node.roles.participant.listing import NoSuchJobError, Summary
+from hydra_node.session.arguments import require_type
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
+from hydra_node.session.session import Session
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign
     from hydra_node.client.datasets import Dataset
-    from hydra_node.client.diagnosis import Finding
-    from hydra_node.client.inputs.names import Source
     from hydra_node.client.jobs import Job
-    from hydra_node.client.requests import CampaignRequest, JobRequest
     from hydra_node.client.storage import Storage
     from hydra_node.client.submissions import Submission, SubmissionStatus
-    from hydra_node.client.volunteer.handle import Volunteer
+    from hydra_node.client.volunteer import Volunteer
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
-    from hydra_node.roles.sponsor.outcome.results import Outcome
+    from hydra_node.roles.participant.diagnosis import Finding
+    from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
+    from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+    from hydra_node.roles.sponsor.jobs.request import JobRequest
+    from hydra_node.roles.sponsor.names import Source
 
 RoleName = Literal["trainer", "validator"]
 Profile = Literal["public", "testnet", "devnet"]
@@ -92,7 +94,7 @@ class Client:
 
     def diagnose(self) -> list[Finding]:
         """Check the disk, arithmetic, wallets, chain, clock, balances, port and peers. This needs no password."""
-        from hydra_node.client.diagnosis import diagnose
+        from hydra_node.roles.participant.diagnosis import diagnose
 
         return diagnose(self.session)
 
@@ -108,13 +110,13 @@ class Client:
             profile: Delays of days, minutes or seconds. Default: "public", but "devnet" on a local chain.
             parameters: Overrides by name, in seconds, bytes or wei. "token" is the address of an ERC-20 to pay in.
         """
-        from hydra_node.client import networks
+        from hydra_node.roles.participant import networks
 
         return networks.deploy(self.session, Path(out), profile, parameters or {})
 
     def invite(self) -> str:
         """Return a link with which others can `join` this network. On a public chain, it holds no endpoint."""
-        from hydra_node.client import networks
+        from hydra_node.roles.participant import networks
 
         return networks.invite(self.session)
 
@@ -126,7 +128,7 @@ class Client:
             rpc: Your own RPC URL, which a network on a public chain needs.
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
-        from hydra_node.client import networks
+        from hydra_node.roles.participant import networks
 
         return networks.join(self.session, link, rpc, replace=replace)
 
@@ -218,7 +220,7 @@ class Client:
             UnsupportedModelError: The job's gradient would not be PyTorch's, as when the loss mixes samples.
             InvalidRequestError: The model, the data and the options do not fit together.
         """
-        from hydra_node.client.job_creation import JobCreation
+        from hydra_node.roles.sponsor.jobs.create import JobCreation
 
         return JobCreation(self.session, request).dry_run()
 
@@ -234,8 +236,8 @@ class Client:
             wait: Whether to follow the job to its end in this process instead.
             out: Where to save the model, as `Job.export` does, as soon as the job has ended. It implies `wait`.
         """
-        from hydra_node.client.job_creation import JobCreation
         from hydra_node.client.jobs import Job
+        from hydra_node.roles.sponsor.jobs.create import JobCreation
 
         path = None if out is None else Path(out)
         number = JobCreation(self.session, request).open(wait=wait or path is not None, out=path)
@@ -269,9 +271,9 @@ class Client:
             NoModelError: A job has no audited model, or none yet.
             InvalidDataError: The test set does not fit a job's training data.
         """
-        from hydra_node.client.inputs import evaluation
         from hydra_node.client.jobs import Job
         from hydra_node.datasets.readers import ReadOptions
+        from hydra_node.roles.sponsor.jobs import evaluation
 
         for each in jobs:
             require_type("a job", each, Job | int)
@@ -318,9 +320,9 @@ class Client:
             busy_limit: Pause while other programs use more than this fraction of the processor.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
         """
-        from hydra_node.client import training
         from hydra_node.compute.engine.workload import WorkerOptions
         from hydra_node.compute.exact import devices
+        from hydra_node.daemon import training
         from hydra_node.roles.trainer.options import TrainerOptions
 
         require_type("job", job, int | None)
@@ -343,7 +345,7 @@ class Client:
     @property
     def volunteer(self) -> Volunteer:
         """This computer as a trainer in the background, which gives way to its owner."""
-        from hydra_node.client.volunteer.handle import Volunteer
+        from hydra_node.client.volunteer import Volunteer
 
         return Volunteer(self.session)
 
@@ -360,8 +362,8 @@ class Client:
             request: What to collect.
             wait: Whether to follow the campaign to its end in this process instead.
         """
-        from hydra_node.client.campaign_creation import open_campaign
         from hydra_node.client.campaigns import Campaign
+        from hydra_node.roles.sponsor.campaigns.create import open_campaign
 
         return Campaign(self.session, open_campaign(self.session, request, wait=wait))
 
@@ -411,6 +413,6 @@ class Client:
         return Dataset(self.session, self._resolve(cid))
 
     def _resolve(self, source: Source) -> str:
-        from hydra_node.client.inputs import names
+        from hydra_node.roles.sponsor import names
 
         return names.resolve(self.session, source)

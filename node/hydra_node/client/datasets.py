@@ -9,12 +9,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Revoked
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.client.node import Node
-from hydra_node.client.session import Session
 from hydra_node.datasets import exporting, importing
 from hydra_node.datasets.campaign_manifest import Manifest, load_manifest, locked_entries, save, unseal
 from hydra_node.datasets.errors import InvalidDataError
@@ -27,6 +24,9 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
 
 T = TypeVar("T")
 PULL_TIMEOUT = 3600.0

@@ -1,55 +1,26 @@
 """What jobs and campaigns have in common once their reward is in escrow: they are found again, followed or canceled."""
 
-import asyncio
-import dataclasses
-import hashlib
-import json
 from abc import ABC, abstractmethod
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, ClassVar, Generic, TypeVar
 
-from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions
-from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, advance, current_phase, opening, retained_until
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.client import background
-from hydra_node.client.account import job_name, require_tokens
-from hydra_node.client.listing import NOUN, UNAVAILABLE
-from hydra_node.client.node import Node
-from hydra_node.client.operation import if_interrupted
-from hydra_node.client.session import Session
-from hydra_node.compute.spec import TrainingSpec, job_title
-from hydra_node.errors import HydraError
 from hydra_node.events import (
     Appealed,
-    CampaignCreated,
     Canceled,
     Event,
-    JobCreated,
     Listener,
-    ModelPinned,
-    Notice,
     Refunded,
-    Topic,
 )
-from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.terms import validator_stake
-from hydra_node.protocol.jobs.job import load_spec, pin_model, publish_inputs
-from hydra_node.roles.contributor.submit import fetch_policy
-from hydra_node.roles.sponsor.funding import Sponsor, format_refund
-
-FETCH_TIMEOUT = 8.0
-"""Timeout for fetching a document that the caller can do without."""
-
-_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "bond")
+from hydra_node.roles.participant.account import job_name, require_tokens
+from hydra_node.roles.participant.listing import NOUN
+from hydra_node.roles.sponsor.funding import format_refund
+from hydra_node.session.session import Session
 
 T = TypeVar("T")
 
@@ -194,158 +165,4 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
 # Opening a job only once
 
 
-def request_key(request: Any, currency: Currency, *inputs: str, **replaced: object) -> str:
-    """Return the idempotency key of a request that escrows a reward, so that repeating it escrows nothing more.
-
-    The transaction cannot serve as its own key, because the machine's measured speed enters the terms. The key is
-    therefore a digest of what the user asked for.
-
-    Args:
-        request: A dataclass. Fields at their default are omitted, so that new options change no key.
-        currency: That of its amounts, which count by their value.
-        *inputs: The fields that may name files or folders, which then count by their contents.
-        **replaced: What stands in for fields that JSON cannot hold.
-    """
-    chosen = _chosen(request, currency, replaced)
-    for name in chosen.keys() & inputs:
-        sources = chosen[name] if isinstance(chosen[name], tuple) else [chosen[name]]
-        chosen[name] = [_contents(Path(str(each)).expanduser()) or each for each in sources]
-    return hashlib.sha256(json.dumps(chosen, sort_keys=True, default=str).encode()).hexdigest()
-
-
-def _chosen(options: Any, currency: Currency, replaced: Mapping[str, object]) -> dict[str, Any]:
-    chosen = {}
-    for each in dataclasses.fields(options):
-        value = replaced.get(each.name, getattr(options, each.name))
-        if dataclasses.is_dataclass(value):
-            value = _chosen(value, currency, {})
-        elif each.name in _AMOUNTS and value != "":
-            value = currency.parse(str(value))
-        value = _canonical(value)
-        if value not in (each.default, {}):
-            chosen[each.name] = value
-    return chosen
-
-
-def _canonical(value: Any) -> Any:
-    """Give equal values one form: an edit from 2 to 2.0 must not escrow a second reward."""
-    match value:
-        case float() if value.is_integer():
-            return int(value)
-        case list() | tuple():
-            return tuple(map(_canonical, value))
-        case Mapping():
-            return {name: _canonical(part) for name, part in value.items()}
-    return value
-
-
-def _contents(path: Path) -> dict[str, str]:
-    """Return the digests of the regular files at or below `path`, by relative name. Hidden files do not count."""
-    names = (each.relative_to(path) for each in (path, *path.rglob("*")) if each.is_file())
-    digests = {}
-    for name in names:
-        if not any(part.startswith(".") for part in name.parts):
-            with (path / name).open("rb") as file:
-                digests[name.as_posix()] = hashlib.file_digest(file, "sha256").hexdigest()
-    return digests
-
-
-def resume_opening(session: Session, key: str) -> int | None:
-    """Report and return the job that an equal request has opened, if any."""
-    client = session.signer
-    number = actions.resume_opening(client, key)
-    if number is None:
-        return None
-    job = client.escrow.job(number)
-    text = (
-        f"this request has already opened {NOUN[job.kind]} {number} ({current_phase(client, number)}), so nothing "
-        "more is escrowed; to open another, add --request-id with a new name"
-    )
-    if job.kind == Kind.CAMPAIGN:
-        session.report(CampaignCreated(text, number, job.reward, resumed=True, job=number))
-    else:
-        session.report(JobCreated(text, job.reward, resumed=True, job=number))
-    return number
-
-
 # Following a job
-
-
-async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
-    """Start the sponsor's node and `follow` a job or campaign that is already open."""
-    node = Node(session)
-    async with node.shared(session.signer) as host:
-        return await follow(Sponsor(host, session.signer, report), node, report, number, wait=wait)
-
-
-async def follow(sponsor: Sponsor, node: Node, report: Listener, number: int, *, wait: bool) -> Cid | None:
-    """Publish a job's inputs and serve them until it has ended. Then store its model or dataset, and return its CID.
-
-    Without `wait`, return once validators hold the inputs, and leave the rest to a background node.
-    """
-    client = sponsor.client
-    job = await asyncio.to_thread(client.escrow.job, number)
-    noun = NOUN[job.kind]
-    if job.kind == Kind.TRAINING and job.sponsor == client.address:
-        await asyncio.to_thread(publish_inputs, client, sponsor.host.ipfs, number)
-    hint = Notice(f"resume with: {client.command(f'{noun} wait {number}')}", Topic.INTERRUPTED, job=number)
-    with if_interrupted(report, hint):
-        if not wait:
-            if await asyncio.to_thread(validator_stake, client):
-                await sponsor.wait_for_committee(number)
-            await asyncio.to_thread(background.hand_over, node, report, number)
-            return None
-        text = f"keep this running until validators have accepted; for its state, run: hydra-node {noun} show {number}"
-        if not job.ended_at:
-            report(Notice(text, Topic.KEEP_RUNNING, job=number))
-        if job.kind == Kind.TRAINING:
-            return await _follow_training(sponsor, report, number)
-        await sponsor.wait_for_committee(number)
-        dataset = await sponsor.build_dataset(number, node.session.config)
-        await sponsor.refund(number)
-        return dataset
-
-
-async def _follow_training(sponsor: Sponsor, report: Listener, number: int) -> Cid | None:
-    spec = await fetch_spec(sponsor.client, sponsor.host.ipfs, number)
-    if spec is None:
-        await sponsor.wait_for_settlement(number)
-    else:
-        await sponsor.wait_for_settlement(number, title=job_title(spec), inner_steps=spec.inner_steps)
-    await sponsor.refund(number)
-    try:
-        cid = await pin_model(sponsor.client, sponsor.host.ipfs, number)
-    except HydraError as error:
-        report(Notice(str(error), Topic.MODEL_NOT_PINNED, job=number))
-        return None
-    export = sponsor.client.command(f"job export {number} --out FOLDER")
-    report(ModelPinned(f"this node has the model; run: {export}", str(cid), job=number))
-    return cid
-
-
-async def fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
-    """Return a job's spec for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
-    try:
-        async with asyncio.timeout(FETCH_TIMEOUT):
-            spec, _terms = await asyncio.to_thread(load_spec, client, ipfs, number)
-    except (HydraError, TimeoutError):
-        return None
-    return spec
-
-
-async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignPolicy | None:
-    """Return a campaign's policy for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
-    try:
-        async with asyncio.timeout(FETCH_TIMEOUT):
-            return await fetch_policy(client, host, number)
-    except (HydraError, TimeoutError):
-        return None
-
-
-async def fetch_title(client: ChainClient, host: Host, number: int) -> str:
-    """Return the title of a job or campaign, or UNAVAILABLE."""
-    if opening(client.history, number).kind == Kind.TRAINING:
-        spec = await fetch_spec(client, host.ipfs, number)
-        return job_title(spec) if spec else UNAVAILABLE
-    policy = await find_policy(client, host, number)
-    return policy.title if policy else UNAVAILABLE

@@ -11,12 +11,8 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
-from hydra_node.client.account import require_tokens
-from hydra_node.client.escrow import FETCH_TIMEOUT, Escrowed, EscrowStatus, fetch_spec, resume
-from hydra_node.client.inputs import evaluation
-from hydra_node.client.listing import require_job
-from hydra_node.client.node import Node
-from hydra_node.client.session import Session
+from hydra_node.client.escrow import Escrowed, EscrowStatus
+from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, ModelExported, ModelMeasured, Notice, Topic
@@ -26,10 +22,15 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.inputs import open_program
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.roles.sponsor import evaluations
-from hydra_node.roles.sponsor.outcome import records, wording
+from hydra_node.roles.participant.account import require_tokens
+from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.sponsor.following import resume
+from hydra_node.roles.sponsor.jobs import evaluation
+from hydra_node.roles.sponsor.jobs.evaluate import evaluations, records, wording
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
 from hydra_node.system import extras
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ class Job(Escrowed["Job"]):
             NoModelError: The job has no audited model, or none yet.
             InvalidOptionError: The job held out no samples.
         """
-        from hydra_node.roles.sponsor import export
+        from hydra_node.roles.sponsor.jobs import export
 
         client, number = self._session.reader, self.number
         require_job(client, number, Kind.TRAINING)
@@ -158,7 +159,7 @@ class Job(Escrowed["Job"]):
         """
         import torch
 
-        from hydra_node.roles.sponsor import export
+        from hydra_node.roles.sponsor.jobs import export
 
         client, number = self._session.reader, self.number
         client.history.refresh()
@@ -192,7 +193,7 @@ class Job(Escrowed["Job"]):
             accuse: Whether to accuse a false step on chain, for a bond. Only this needs a wallet.
             threads: CPU threads that compute.
         """
-        from hydra_node.client.verification import JobVerification
+        from hydra_node.roles.verifier import JobVerification
 
         session = self._session
         client = session.signer if accuse else session.reader
@@ -244,7 +245,7 @@ def check_destination(path: Path) -> None:
 
 def export_model(session: Session, number: int, path: Path, planned: bytes | None = None) -> ModelExported:
     """Implement `Job.export`. A job needs no sandbox if this process has `planned` a spec with the same digest."""
-    from hydra_node.roles.sponsor import export
+    from hydra_node.roles.sponsor.jobs import export
 
     check_destination(path)
     client = session.reader

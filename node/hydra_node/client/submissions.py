@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.actions import max_submission_fee, submission_fee
 from hydra_node.chain.contracts.client import ChainClient
@@ -14,13 +13,9 @@ from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.client import background
-from hydra_node.client.account import require_tokens
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import Handle
-from hydra_node.client.node import Node
-from hydra_node.client.reference import warn_of_languages
-from hydra_node.client.session import Session
+from hydra_node.daemon import background
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, save
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.readers import ReadOptions
@@ -36,10 +31,15 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.scores import submission_bit
-from hydra_node.protocol.campaigns.terms import finality_seconds
 from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, key_of, redemption_message
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
+from hydra_node.roles.participant.account import require_tokens
+from hydra_node.roles.sponsor.campaigns.reference import warn_of_languages
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
 
 
 @dataclass(frozen=True)

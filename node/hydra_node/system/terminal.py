@@ -88,3 +88,8 @@ def encoding_of(data: bytes) -> str:
     Windows PowerShell's `>` writes UTF-16, and some editors put a mark before UTF-8. Both codecs remove the mark.
     """
     return "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with its noun: "1 item", "2 items"."""
+    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

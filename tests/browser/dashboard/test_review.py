@@ -8,14 +8,14 @@ import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
-from hydra_node.roles.sponsor.review.ledger import Ledger, Place, Screen
-from hydra_node.roles.sponsor.review.screening import unscreened
-from hydra_node.web.dashboard.reviews import ReviewDesk
-from hydra_node.web.dashboard.server import Dashboard
+from hydra_node.dashboard.reviews import ReviewDesk
+from hydra_node.dashboard.server import Dashboard
+from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger, Place, Screen
+from hydra_node.roles.sponsor.campaigns.review.screening import unscreened
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.reviews import deliver, write_rows
-from tests.unit.web.dashboard.test_pages import snapshot
+from tests.unit.dashboard.test_pages import snapshot
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 REQUESTS = [

@@ -17,10 +17,10 @@ from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.models.builtin import load_exported
+from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.networks import load_exported
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,

@@ -16,9 +16,9 @@ from hydra_node.compute.engine.model import FlatModel, add_gradients
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.constants import LEVELS
 from hydra_node.compute.optim import optimizers
-from hydra_node.web.gateway import image
-from hydra_node.web.gateway.download import prepare_download
-from hydra_node.web.gateway.protocol import result_digest
+from hydra_node.gateway.compute import image
+from hydra_node.gateway.compute.download import prepare_download
+from hydra_node.gateway.protocol import result_digest
 from tests.support.browser import require_browser
 from tests.support.hub import require_model
 from tests.support.training.programs import mlp_program

@@ -20,9 +20,9 @@ from harness import scripted_browsers
 from harness.scripted_browsers import GATEWAY, JOB_ID, RATE, Served, SlowModel, served
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.web.gateway import protocol
-from hydra_node.web.gateway.pay import invitations
-from hydra_node.web.gateway.pay.ledger import Visitor, Work
+from hydra_node.gateway import protocol
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.ledger import Visitor, Work
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.browser_job import program, samples
 from tests.support.home_link import HomeLink

@@ -27,8 +27,8 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
-from hydra_node.protocol.campaigns.terms import Offer
 from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.terms import Offer
 from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
 from tests.support.data import require_data

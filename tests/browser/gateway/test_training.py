@@ -14,8 +14,8 @@ from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
+from hydra_node.gateway.server import STATIC
 from hydra_node.protocol.jobs.job import final_checkpoint
-from hydra_node.web.gateway.server import STATIC
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.commands import run_in
 from tests.support.gateway import staked_nodes, start_staked

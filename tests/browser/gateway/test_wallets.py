@@ -11,8 +11,8 @@ import pytest
 from playwright.sync_api import Browser, Error, Page, expect
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.web.gateway.data import DataApi
-from hydra_node.web.gateway.server import Gateway
+from hydra_node.gateway.data.routes import DataApi
+from hydra_node.gateway.server import Gateway
 from tests.support.browser import ANNOUNCE, Background
 from tests.support.gateway import new_phone, open_page, phone_browser
 

@@ -17,7 +17,7 @@ from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import accuracy
 from hydra_node.compute.spec import AdamWSpec, TrainingSpec
 from hydra_node.protocol.jobs.job import load
-from hydra_node.protocol.jobs.journal import Journal
+from hydra_node.runner.journal import Journal
 from tests.support.chain.history import wait_for_event
 from tests.support.data import mnist
 from tests.support.seeds import SEED

@@ -16,7 +16,7 @@ from hydra_node.chain.contracts.verification import trusted_parties, verify
 from hydra_node.chain.deployment import InvalidDeploymentError
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import ContractCall
-from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign
+from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign
 from hydra_validator.watch import Watch
 from tests.support.chain import drand
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time

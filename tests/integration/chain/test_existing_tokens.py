@@ -17,15 +17,16 @@ from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.client.account import require_tokens
-from hydra_node.client.quote import PaymentOptions, parse_reward, quote
 from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
-from hydra_node.protocol.campaigns.terms import InvalidTermsError, Offer, check_campaign, default_bond
-from hydra_node.web.gateway import permits
-from hydra_node.web.gateway.pay.bonds import WageTerms
-from hydra_node.web.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
-from hydra_node.web.gateway.pay.payouts import Payouts
+from hydra_node.gateway.data import permits
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
+from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
+from hydra_node.roles.participant.account import require_tokens
+from hydra_node.roles.sponsor.jobs.price import parse_reward, quote
+from hydra_node.roles.sponsor.jobs.request import PaymentOptions
 from hydra_validator.committee.policy import Policy
 from tests.support.chain.committee import skip_time
 from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked

@@ -10,8 +10,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.client.registry import processes
 from hydra_node.devnet import chains
+from hydra_node.session.registry import processes
 from tests.support.commands import PASSWORD
 
 PROGRAM = Path(sys.executable).with_name("hydra-node")

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from hydra_node.client.diagnosis import check_network
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.peerstore import read_addresses
+from hydra_node.roles.participant.diagnosis import check_network
 from tests.support.sessions import node_in
 
 

@@ -13,12 +13,12 @@ from examples.demo.supervision import Participant
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded
 from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.protocol.jobs import verification
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
-from hydra_node.protocol.jobs.verification import CertifiedJob, Progress, SavedProgress
+from hydra_node.runner import verification
+from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.runner.verification import CertifiedJob, Progress, SavedProgress
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 

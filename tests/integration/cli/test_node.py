@@ -16,9 +16,9 @@ import pytest
 from hydra_node.chain.bindings.events import JobEnded, TrainerJoined
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
-from hydra_node.client.registry import processes
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.protocol.jobs.disk import usage
+from hydra_node.runner.disk import usage
+from hydra_node.session.registry import processes
 from tests.support.chain.history import wait_for_event
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, stored_digits
 from tests.support.seeds import SEED

@@ -8,7 +8,7 @@ import pytest
 
 from hydra_node import CampaignRequest, Client, Config, HydraError, ReadOptions, events
 from hydra_node.chain.bindings.events import BallotRevealed, Committed
-from hydra_node.client import background
+from hydra_node.daemon import background
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS

@@ -18,12 +18,12 @@ import hydra_validator
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.client import background
-from hydra_node.client.inputs import names
-from hydra_node.client.node import Node
-from hydra_node.client.operation import Operation
+from hydra_node.daemon import background
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
+from hydra_node.roles.sponsor import names
+from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
 from hydra_validator.events import ValidatorStarted
 from tests.support.chain.committee import skip_time
 from tests.support.commands import PASSWORD, save

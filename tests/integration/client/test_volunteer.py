@@ -12,8 +12,9 @@ import psutil
 import pytest
 
 from hydra_node import Activity, Client, Config, HydraError, events
-from hydra_node.client import config, diagnosis
-from hydra_node.client.volunteer.onboarding import service_command
+from hydra_node.daemon.onboarding import service_command
+from hydra_node.roles.participant import diagnosis
+from hydra_node.session import config
 from hydra_node.system import priority, supervisor
 from tests.support.commands import PASSWORD, run_in, save
 

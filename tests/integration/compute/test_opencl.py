@@ -10,7 +10,6 @@ import numpy as np
 import pytest
 
 from hydra_node import Client
-from hydra_node.client import diagnosis
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.exact import devices, self_test
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
@@ -18,6 +17,7 @@ from hydra_node.compute.exact.execution import CPU, DeviceError, executor
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.opencl import source
 from hydra_node.compute.exact.weights import Encoding, encode
+from hydra_node.roles.participant import diagnosis
 from tests.support.exact import architectures, opencl
 from tests.support.exact.opencl import DEVICE, limited, require_opencl
 from tests.support.paths import ROOT

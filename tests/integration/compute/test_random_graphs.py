@@ -7,7 +7,7 @@ from harness.browser_engine import Brand, browser_engine
 from hydra_node.compute.exact.execution import REFERENCE, executor
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator
-from hydra_node.web.gateway.download import Check, prepare_download
+from hydra_node.gateway.compute.download import Check, prepare_download
 from tests.support import browser_job
 from tests.support.browser import require_browser
 from tests.support.exact.random_graphs import random_graph

@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 
 from harness.offline import offline_ipfs
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
 ROWS = {

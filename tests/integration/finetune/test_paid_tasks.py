@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from examples.demo.cluster import Cluster, Node
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.models.recipe import Task
 from tests.support.data import require_data
 from tests.support.hub import require_model
 

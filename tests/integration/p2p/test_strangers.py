@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.client.training import TRAINER_PEER
+from hydra_node.daemon.training import TRAINER_PEER
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.dht import messages, records

@@ -15,17 +15,17 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
+from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import LocalSteps
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
+from hydra_node.gateway.pay import tracing
+from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.protocol.jobs import allowance
-from hydra_node.protocol.jobs.inputs import open_samples
-from hydra_node.protocol.jobs.sandbox import JobSandbox, RunawayJobError
+from hydra_node.runner import allowance
+from hydra_node.runner.sandbox import JobSandbox, RunawayJobError
 from hydra_node.system.sandbox.process import CouldNotCheckError
-from hydra_node.web.gateway.pay import tracing
-from hydra_node.web.gateway.protocol import result_digest
 from tests.support import sandbox as hostile
 from tests.support.ipfs.server import serving
 from tests.support.training.in_process_swarm import one_step

@@ -21,7 +21,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.journal import Journal, step_file
+from hydra_node.runner.journal import Journal, step_file
 from tests.support.allreduce.mean import weighted_mean
 from tests.support.paths import ROOT
 from tests.support.training.digits import digits_samples, digits_spec

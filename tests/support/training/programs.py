@@ -18,8 +18,8 @@ from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.engine.program import Graphs, Program, load_program, write_program
 from hydra_node.compute.exact import seeding, tracing
+from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.inputs import open_samples
 from tests.support.training.digits import HIDDEN, digits_spec
 
 Loss = Callable[[nn.Module, Mapping[str, Tensor]], Mapping[str, Tensor]]

@@ -19,7 +19,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import parse
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.journal import Journal
+from hydra_node.runner.journal import Journal
 from tests.support.training.digits import digits_samples
 from tests.support.training.positions import trained_positions
 

@@ -29,13 +29,14 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol import settlements
 from hydra_node.protocol.claims import claim_everything
-from hydra_node.protocol.jobs import accusations, pace, registration
+from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import TrainingJob, load
 from hydra_node.protocol.jobs.rendezvous import discover_peers
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.trainer.agent import BannedError, train
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.runner import accusations
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator

@@ -11,8 +11,8 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import Activity, Journal, JournalStatus, protocol_of, serve_journal
 from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.runner.journal import Activity, Journal, JournalStatus, protocol_of, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob
 from tests.support.validator.scripted_swarm import Step, Swarm
 

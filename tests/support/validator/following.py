@@ -8,8 +8,8 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
-from hydra_node.protocol.jobs.replay import replay
 from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.runner.replay import replay
 from hydra_validator.audit.follower import Follower, RefutedStep
 from tests.support.validator.scripted_swarm import DATA, SWARM, Step
 

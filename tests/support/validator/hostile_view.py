@@ -25,8 +25,8 @@ from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.workload import TrainingWorkload
-from hydra_node.protocol.jobs.replay import Verdict, replay
 from hydra_node.protocol.jobs.segments import SignedStep, check_signed
+from hydra_node.runner.replay import Verdict, replay
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, SWARM, program
 from tests.support.validator.simulated_trainers import run_action
 

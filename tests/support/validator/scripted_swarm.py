@@ -29,8 +29,8 @@ from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.replay import Offence, replay
 from hydra_node.protocol.jobs.segments import SignedStep, check_signed
+from hydra_node.runner.replay import Offence, replay
 from tests.support.training.digits import digits_spec, labeled
 from tests.support.training.programs import mlp_program
 

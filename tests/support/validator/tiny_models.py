@@ -5,9 +5,9 @@ from pathlib import Path
 import numpy as np
 from PIL import Image
 
-from hydra_node.client.reference import load_located, locate_models
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
 from tests.support.training.pretrained import save_model
 from tests.support.validator.digits_campaign import digits

@@ -27,7 +27,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet.chains import LocalChain
-from hydra_node.protocol.campaigns.terms import Offer
+from hydra_node.protocol.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.paths import ROOT
 from tests.support.progress import stall_timeout

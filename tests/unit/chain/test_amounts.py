@@ -2,7 +2,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.amounts import HYDRA_TOKEN, MAX_AMOUNT, Currency, InvalidAmountError, pluralize
+from hydra_node.chain.amounts import HYDRA_TOKEN, MAX_AMOUNT, Currency, InvalidAmountError
+from hydra_node.system.terminal import pluralize
 
 USDC = Currency("USDC", 6)
 CURRENCIES = st.builds(Currency, st.sampled_from(["HYDRA", "USDC.e"]), st.integers(0, 36))

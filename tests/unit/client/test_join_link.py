@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
-from hydra_node.client.join_link import PREFIX, InvalidLinkError, JoinLink
+from hydra_node.roles.participant.join_link import PREFIX, InvalidLinkError, JoinLink
 
 PEER = "/ip4/203.0.113.7/tcp/4001/p2p/12D3KooWMoKXJoSKsJkdcU5FhkfXdvK1QdvswF2QW91B7foR8FJY"
 ORIGIN = Origin(factory="0x" + "11" * 20, parameters=plan.Parameters("testnet", supply=2**90).values("0x" + "22" * 20))

@@ -10,8 +10,8 @@ import pytest
 
 from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.client.operation import Operation
 from hydra_node.events import Listener, Note, Notice, Progress, Topic
+from hydra_node.session.operation import Operation
 
 
 def ignore(_event: object) -> None:

@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from hydra_node.client.reference import warn_of_pixel_scale
 from hydra_node.events import show
+from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from hydra_node.client import diagnosis
+from hydra_node.roles.participant import diagnosis
 from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, Child, CouldNotCheckError, Sandbox, call_once

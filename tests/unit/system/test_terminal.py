@@ -11,7 +11,7 @@ import pytest
 
 from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.chain.wallet.password import read_password
-from hydra_node.client import config
+from hydra_node.session import config
 from hydra_node.system import terminal
 from hydra_node.system.processes import python_command
 

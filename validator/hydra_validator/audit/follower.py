@@ -14,8 +14,8 @@ from hydra_node.compute.data.sampler_state import SamplerState
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import norm
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.jobs.replay import Offence, false_sample_counts, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
+from hydra_node.runner.replay import Offence, false_sample_counts, sampler_after
 
 EMPTY_STEPS = 8  # that a job may have beyond half of its steps
 

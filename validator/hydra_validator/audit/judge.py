@@ -7,12 +7,12 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
+from hydra_node.compute.inputs import input_bytes
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
@@ -22,12 +22,12 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.accusation_outcome import convictions
-from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.estimate import audit_seconds, check_ceilings, validator_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.inputs import input_bytes
+from hydra_node.runner.accusations import Judgment
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.terminal import pluralize
 from hydra_validator.audit import sandboxed, settlement, workbench
 from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember

@@ -21,7 +21,9 @@ from hydra_node.events import Notice
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import (
+from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
+from hydra_node.runner.journal import (
     Activity,
     JournalStatus,
     UnavailableError,
@@ -30,8 +32,6 @@ from hydra_node.protocol.jobs.journal import (
     step_file,
     step_limit,
 )
-from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
-from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Sampling

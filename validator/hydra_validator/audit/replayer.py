@@ -15,9 +15,9 @@ from hydra_node.chain.bindings.events import Accused
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
-from hydra_node.protocol.jobs import accusations
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.runner import accusations
 from hydra_node.system import filesystem
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Replay, StepWork

@@ -14,7 +14,6 @@ from hydra_node.ipfs.errors import ContentNotFoundError, StorageError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS
@@ -24,6 +23,7 @@ from hydra_node.protocol.jobs.segments import (
     SignedStep,
     check_signed,
 )
+from hydra_node.runner.accusations import Judgment
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.settlement import Finding, Holdings, PaidSegment, Reports, RoundInputs
 from hydra_validator.audit.workbench import Workbench

@@ -24,17 +24,18 @@ from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel, check_first_gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import PipedClient
-from hydra_node.protocol.jobs import accusations, estimate
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
+from hydra_node.protocol.jobs import estimate
 from hydra_node.protocol.jobs.job import TrainingJob
-from hydra_node.protocol.jobs.journal import Journal, checkpoint_interval
-from hydra_node.protocol.jobs.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
+from hydra_node.runner import accusations
+from hydra_node.runner.journal import Journal, checkpoint_interval
+from hydra_node.runner.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_validator.audit.follower import Follower, RefutedStep
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves

@@ -18,9 +18,9 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol import curves
 from hydra_node.protocol.curves import StepMetrics
-from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, decode_canonical
 from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
+from hydra_node.runner.accusations import Judgment
 from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, Inputs, ProposedResult, reimburse
 
 MAX_PENALTIES = 64  # that the contract accepts in one result

@@ -18,6 +18,7 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.compute.engine.kernels import compile_kernels
 from hydra_node.compute.engine.profiler import check_memory, state_bytes
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.errors import HydraError
@@ -27,15 +28,15 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.piped import BlockService
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import accusations, deterrence, disk, estimate, pace
+from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.accusations import Judgment
 from hydra_node.protocol.jobs.head import Certification, Head
-from hydra_node.protocol.jobs.inputs import PROGRAM_EXTRA_BYTES, input_bytes
 from hydra_node.protocol.jobs.job import load_spec, pin_inputs, swarm_id
-from hydra_node.protocol.jobs.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, SignedStep, fetch_segment, segment_limit
+from hydra_node.runner import accusations, disk
+from hydra_node.runner.accusations import Judgment
+from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
 from hydra_validator.audit import sandboxed

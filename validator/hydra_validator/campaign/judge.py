@@ -8,7 +8,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
@@ -26,8 +25,9 @@ from hydra_node.protocol.campaigns.invitations import standings
 from hydra_node.protocol.campaigns.keys import Access, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
-from hydra_node.protocol.campaigns.terms import InvalidTermsError
+from hydra_node.protocol.terms import InvalidTermsError
 from hydra_node.system.sandbox.process import CouldNotCheckError
+from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag
 from hydra_validator.campaign.sandboxed import Scoring

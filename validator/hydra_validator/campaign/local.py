@@ -10,7 +10,6 @@ from typing import Any, Self
 import numpy as np
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.client.node import Node
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import Table, open_table
@@ -24,6 +23,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.session.node import Node
 from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.rule import ORDINARY
@@ -134,7 +134,7 @@ def _files_from_hub(policy: CampaignPolicy, note: Report) -> dict[str, bytes]:
     """Return the files of a policy's default models by CID. The hub has a cache, which a temporary peer lacks."""
     known: dict[str, bytes] = {}
     for name in DEFAULTS.keys() & {model.name for model in policy.models.values()}:
-        from hydra_node.roles.sponsor.base_model import locate
+        from hydra_node.models.huggingface.base_model import locate
 
         try:
             contents = [path.read_bytes() for path in in_folder(locate(name, note)[0]).values()]

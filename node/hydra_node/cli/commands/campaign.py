@@ -20,9 +20,9 @@ from hydra_node.cli.console.options import (
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
 from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
-from hydra_node.client.listing import UNAVAILABLE
-from hydra_node.client.requests import CONSENT, CampaignRequest
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.roles.participant.listing import UNAVAILABLE
+from hydra_node.roles.sponsor.campaigns.request import CONSENT, CampaignRequest
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -11,12 +11,12 @@ import typer
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.deployment import Deployment
 from hydra_node.cli.console.output import Output
-from hydra_node.client import config as settings
-from hydra_node.client.config import InvalidConfigError
-from hydra_node.client.volunteer import limits
+from hydra_node.daemon import limits
 from hydra_node.ipfs.kubo.client import check_api_address
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import parse_listen
+from hydra_node.session import config as settings
+from hydra_node.session.config import InvalidConfigError
 
 NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 

@@ -10,12 +10,12 @@ import typer
 from hydra_node.cli.console.client_options import NodeOptions, open_client
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
-from hydra_node.client.config import current
-from hydra_node.client.session import NoNetworkError
+from hydra_node.dashboard.service import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
+from hydra_node.session.config import current
+from hydra_node.session.session import NoNetworkError
 from hydra_node.system.autostart import has_desktop
-from hydra_node.web.dashboard.service import WEB, run_dashboard
 
 
 @dataclass(frozen=True, kw_only=True)

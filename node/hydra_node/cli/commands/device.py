@@ -7,7 +7,7 @@ import typer
 
 from hydra_node.cli.console.client_options import ChainOptions, StoreOptions, open_client
 from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.web.gateway.devices import DEFAULT_CAP, GatewayDevices
+from hydra_node.gateway.devices import DEFAULT_CAP, GatewayDevices
 
 
 def invite(

@@ -4,11 +4,12 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.chain.amounts import HYDRA_TOKEN, pluralize
+from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.cli.console.client_options import KeystoreOptions, UnlockOptions, open_client
 from hydra_node.cli.console.options import reject_without
 from hydra_node.cli.console.output import Output
 from hydra_node.events import Busy
+from hydra_node.system.terminal import pluralize
 
 
 def up(

@@ -15,7 +15,7 @@ from hydra_node.cli.console.options import (
 )
 from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.events import GatewayStarted
-from hydra_node.web.gateway.service import MIN_PAYOUT, GatewayOptions, run_gateway
+from hydra_node.gateway.service import MIN_PAYOUT, GatewayOptions, run_gateway
 
 
 def gateway(

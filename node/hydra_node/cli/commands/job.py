@@ -23,9 +23,9 @@ from hydra_node.cli.console.options import (
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
 from hydra_node.client.jobs import Job
-from hydra_node.client.listing import UNAVAILABLE
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import InvalidOptionError
+from hydra_node.roles.participant.listing import UNAVAILABLE
 
 
 def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:

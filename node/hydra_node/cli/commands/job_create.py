@@ -22,11 +22,11 @@ from hydra_node.cli.console.options import (
     reject_conflicts,
 )
 from hydra_node.cli.console.output import InteractiveOutput
-from hydra_node.client.quote import DEVNET_REWARD, PaymentOptions
-from hydra_node.client.requests import JobRequest
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.sponsor.options import DEFAULT_MEMORY, TrainingOptions
-from hydra_node.roles.sponsor.recipe import MAX_LORA_RANK, Task
+from hydra_node.models.options import DEFAULT_MEMORY, TrainingOptions
+from hydra_node.models.recipe import MAX_LORA_RANK, Task
+from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
+from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 
 _COMMON_OPTIONS = ("model", "data", "test", "out", "reward", "label", "epochs", "batch", "lora", "file", "dry_run")
 

@@ -3,7 +3,7 @@
 from hydra_node.cli.console.client_options import ChainOptions, SwarmOptions, open_client
 from hydra_node.cli.console.output import Output, labeled_state
 from hydra_node.client.client import Client
-from hydra_node.client.listing import Summary
+from hydra_node.roles.participant.listing import Summary
 
 
 def list_jobs(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:

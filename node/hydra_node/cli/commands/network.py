@@ -8,8 +8,8 @@ import typer
 from hydra_node.cli.console.client_options import BootstrapOption, ChainOptions, RpcOption, UnlockOptions, open_client
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.client import Profile
-from hydra_node.client.join_link import JoinLink
 from hydra_node.errors import InvalidOptionError
+from hydra_node.roles.participant.join_link import JoinLink
 
 
 def deploy(

@@ -7,7 +7,7 @@ import typer
 from hydra_node.cli.console.client_options import AccountOptions, DataDirOption, NodeOptions, StoreOptions, open_client
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
-from hydra_node.client import background
+from hydra_node.daemon import background
 
 
 def start(

@@ -9,8 +9,13 @@ from hydra_node.cli.console.client_options import NodeOptions, open_client
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.sponsor.review import display
-from hydra_node.roles.sponsor.review.submissions import PAGE_ITEMS, ItemState, ReviewedItem, ReviewedSubmission
+from hydra_node.roles.sponsor.campaigns.review import display
+from hydra_node.roles.sponsor.campaigns.review.submissions import (
+    PAGE_ITEMS,
+    ItemState,
+    ReviewedItem,
+    ReviewedSubmission,
+)
 
 
 def review(

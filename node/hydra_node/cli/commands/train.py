@@ -7,7 +7,7 @@ import typer
 from hydra_node.cli.console.client_options import WorkerNodeOptions, open_client
 from hydra_node.cli.console.limit_options import LimitOptions
 from hydra_node.cli.console.output import InteractiveOutput
-from hydra_node.client.volunteer.limits import apply_priority
+from hydra_node.daemon.limits import apply_priority
 from hydra_node.errors import InvalidOptionError
 
 

@@ -9,7 +9,7 @@ import typer
 from hydra_node.cli.console.client_options import ChainOptions, StoreOptions, UnlockOptions, open_client
 from hydra_node.cli.console.limit_options import LimitOptions
 from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.client.volunteer.activity import State
+from hydra_node.daemon.activity import State
 from hydra_node.errors import HydraError
 
 SHOWN_MESSAGES = 3

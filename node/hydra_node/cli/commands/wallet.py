@@ -10,7 +10,7 @@ import typer
 from hydra_node.chain.wallet.keystore import InvalidWalletError, Wallet, read_secret
 from hydra_node.cli.console.client_options import KeystoreOptions, PasswordFileOption, open_client
 from hydra_node.cli.console.output import Output
-from hydra_node.client.session import Session
+from hydra_node.session.session import Session
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 

@@ -8,7 +8,7 @@ import typer
 
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.client import Client
-from hydra_node.client.config import Config
+from hydra_node.session.config import Config
 
 WalletOption = Annotated[
     str, typer.Option("--wallet", "-w", envvar="HYDRA_WALLET", help="Name of the wallet. Default: the only one, or me.")

@@ -15,8 +15,8 @@ from typer.core import TyperGroup
 
 from hydra_node.chain.wallet import password
 from hydra_node.cli.console.groups import INTERRUPTED, Commands
-from hydra_node.client import config
 from hydra_node.errors import HydraError
+from hydra_node.session import config
 from hydra_node.system import allocator, extras, logs, processes, terminal
 
 EXIT_STATUS = "Exit status: 0 success; 1 prompt declined or check failed; 2 error; 130 interrupted."

@@ -7,13 +7,13 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, open_program, open_samples, program_files
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
@@ -22,14 +22,8 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.inputs import (
-    PROGRAM_EXTRA_BYTES,
-    input_bytes,
-    open_program,
-    open_samples,
-    program_files,
-)
 from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.system.terminal import pluralize
 
 if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program

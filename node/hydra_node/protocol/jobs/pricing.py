@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.protocol.campaigns.terms import DEFAULT_FEE_PERCENT
 from hydra_node.protocol.jobs import deterrence, estimate, pace
+from hydra_node.protocol.terms import DEFAULT_FEE_PERCENT
 
 MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
 DETERRENCE_OVERHEAD = Fraction(1, 10)

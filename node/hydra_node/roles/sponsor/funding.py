@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from hydra_node.chain.amounts import Currency, pluralize
+from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Certified, JobEnded, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
@@ -42,15 +42,16 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
 from hydra_node.protocol.campaigns.scores import ScoredSubmission, Scores
-from hydra_node.protocol.campaigns.terms import Offer, check_campaign, check_training
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
+from hydra_node.protocol.terms import Offer, check_campaign, check_training
 from hydra_node.roles.contributor.submit import fetch_policy, wait_for_committee
-from hydra_node.roles.sponsor.progress import JobProgress
-from hydra_node.roles.sponsor.review.delivery import Delivery
-from hydra_node.roles.sponsor.review.ledger import Ledger
-from hydra_node.roles.sponsor.review.screening import Screening
-from hydra_node.roles.sponsor.review.submissions import apply_review
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.screening import Screening
+from hydra_node.roles.sponsor.campaigns.review.submissions import apply_review
+from hydra_node.roles.sponsor.jobs.progress import JobProgress
+from hydra_node.system.terminal import pluralize
 
 KEY_TIMEOUT = 120.0
 """Timeout for fetching the keys of one sealed submission."""

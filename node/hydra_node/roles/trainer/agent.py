@@ -6,7 +6,6 @@ import threading
 from collections.abc import AsyncIterator, Callable
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
-from hydra_node.chain.amounts import pluralize
 from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -21,7 +20,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs import disk, pace, registration
+from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples
@@ -31,8 +30,10 @@ from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.roles.trainer.session import GaveUp, TrainingSession
+from hydra_node.runner import disk
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
+from hydra_node.system.terminal import pluralize
 
 # A trainer's side of the committee's rounds: check each proposed result, and claim each final one.
 

@@ -8,7 +8,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import InvalidSamplesError
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.ipfs.disk import atomic_write
-from hydra_node.protocol.jobs.sandbox import RunawayJobError
+from hydra_node.runner.sandbox import RunawayJobError
 from hydra_node.system import filesystem
 
 JOB_FAULTS = (RunawayJobError, InvalidSamplesError, *INVALID_DATA)

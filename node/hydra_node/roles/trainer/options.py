@@ -13,7 +13,7 @@ from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload,
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.job import StoredJob
 from hydra_node.protocol.jobs.registration import unallocated_stake
-from hydra_node.protocol.jobs.sandbox import JobSandbox
+from hydra_node.runner.sandbox import JobSandbox
 
 
 class Availability:

@@ -20,6 +20,7 @@ from hydra_node.chain.enums import State
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
+from hydra_node.compute.inputs import input_bytes
 from hydra_node.compute.spec import TrainingSpec, describe_model
 from hydra_node.errors import HydraError
 from hydra_node.events import Benchmark, Fetching, Listener, Notice, Topic
@@ -28,16 +29,16 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import disk, registration
+from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.inputs import input_bytes
 from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin, pin_inputs
 from hydra_node.protocol.jobs.registration import RegistrationError
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.runner import disk
+from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.allocator import release_freed_memory
 
 MAX_RETRY_SECONDS = 3600.0

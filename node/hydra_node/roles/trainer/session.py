@@ -22,7 +22,6 @@ from hydra_node.allreduce.errors import EjectedError
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.low_share import LowShareMonitor
-from hydra_node.chain.amounts import pluralize
 from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
@@ -33,11 +32,12 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.journal import Activity, Journal, JournalStatus, PeerJournals, protocol_of, serve_journal
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
+from hydra_node.runner.journal import Activity, Journal, JournalStatus, PeerJournals, protocol_of, serve_journal
+from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.system.terminal import pluralize
 
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
 HANDOVER_SECONDS = 60.0  # that the swarm's last member waits for a certificate, in addition to the transfer

@@ -12,13 +12,14 @@ from tokenizers.processors import TemplateProcessing
 
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import evaluate
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import exporting, features, importing, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import export, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import saving
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 
 # Each template marks its responses with [[ and ]], which become generation tags or nothing.
@@ -216,7 +217,7 @@ def test_lora_teaches_a_base_model_to_end_its_turn(ipfs, sponsor, tmp_path, is_t
     program = open_program(ipfs, planner.store(ipfs, drafted, TrainingOptions()))
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(program.spec)).parameters
-    export.save_model(program, parameters, tmp_path, is_own=True)
+    saving.save_model(program, parameters, tmp_path, is_own=True)
 
     tuned = transformers.AutoModelForCausalLM.from_pretrained(tmp_path)
     prompt = sponsor.tokenizer.apply_chat_template(chats[0][:1], add_generation_prompt=True, return_tensors="pt")

@@ -13,10 +13,11 @@ from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import custom, export, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import custom
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import export, planner
 
 RANDOM = np.random.default_rng(0)
 X = RANDOM.normal(size=(40, 3))

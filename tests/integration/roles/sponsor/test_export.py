@@ -10,11 +10,12 @@ import transformers
 
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.exact.weights import Encoding, widen
+from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.jobs.inputs import open_program
-from hydra_node.roles.sponsor import export, memory_plan, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import memory_plan, saving
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import export, planner
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -74,9 +75,9 @@ def load_as_the_card_says(recipe, base):
 def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, monkeypatch, kind, config, data, dtype):
     base = save_base(kind, tmp_path / "base", dtype, **config)
     program, parameters = create_job(ipfs, base, data)
-    recipe = export.read_recipe(program)
+    recipe = saving.read_recipe(program)
     assert recipe.trained_tokens or kind != "llama"
-    export.save_model(program, parameters, tmp_path, is_own=True)
+    saving.save_model(program, parameters, tmp_path, is_own=True)
 
     monkeypatch.chdir(tmp_path)
     adapted = load_as_the_card_says(recipe, base).float()
@@ -95,7 +96,7 @@ def test_the_adapter_on_the_base_model_equals_the_merged_model(ipfs, tmp_path, m
 def test_weights_are_rounded_once_and_stay_tied(ipfs, tmp_path):
     base = save_model("llama", tmp_path / "base", hidden_size=64)
     program, parameters = create_job(ipfs, base, ANSWERS)
-    export.save_model(program, parameters, tmp_path, is_own=True)
+    saving.save_model(program, parameters, tmp_path, is_own=True)
 
     original, merged = (safetensors.torch.load_file(each / "model.safetensors") for each in (base, tmp_path))
     assert {name: each.dtype for name, each in merged.items()} == dict.fromkeys(original, torch.bfloat16)

@@ -5,9 +5,9 @@ from torch import nn
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.engine.manifest import FROZEN_PREFIX
+from hydra_node.compute.inputs import open_program
 from hydra_node.ipfs.errors import INVALID_CONTENT
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.protocol.jobs.inputs import open_program
 from tests.support.training.programs import trace_program
 
 pytestmark = pytest.mark.slow

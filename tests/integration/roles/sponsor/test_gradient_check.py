@@ -15,8 +15,9 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor import custom, gradient_check, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import custom, gradient_check
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.support.hub import require_model
 from tests.support.ipfs.datasets import picture
 from tests.support.seeds import SEED

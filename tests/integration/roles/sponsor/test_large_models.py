@@ -18,11 +18,13 @@ from examples.demo.cluster import SPONSOR, Cluster, Node
 from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.exact.weights import widen
+from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.protocol.jobs.inputs import open_program
-from hydra_node.roles.sponsor import base_model, gradient_check, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import gradient_check
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow

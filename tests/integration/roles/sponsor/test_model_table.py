@@ -20,11 +20,12 @@ from hydra_node.compute.fidelity import eager
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.roles.sponsor import base_model, planner, rebuilding
-from hydra_node.roles.sponsor.options import InvalidRequestError, TrainingOptions
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
-from hydra_node.roles.sponsor.tasks import vocabulary
-from hydra_node.roles.sponsor.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface import base_model, rebuilding
+from hydra_node.models.huggingface.tasks import vocabulary
+from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.options import InvalidRequestError, TrainingOptions
+from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.jobs import planner
 from scripts import model_table
 from scripts.model_table import LENGTHS, LOSSES, MODELS, PAGE
 from tests.support.exact.comparison import distance, exact_gradient, torch_gradient

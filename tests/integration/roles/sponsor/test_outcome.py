@@ -6,20 +6,19 @@ from pathlib import Path
 import pytest
 
 from hydra_node import Client, Config, classify
-from hydra_node.client.inputs import evaluation
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import export, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
-from hydra_node.roles.sponsor.outcome import wording
-from hydra_node.roles.sponsor.outcome.measuring import measure
-from hydra_node.roles.sponsor.outcome.records import Holdout
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import Task
+from hydra_node.roles.sponsor.jobs import evaluation, export, planner
+from hydra_node.roles.sponsor.jobs.evaluate import wording
+from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
+from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from tests.integration.roles.sponsor.test_tasks import ROWS, T5_TOKENS
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict

@@ -18,17 +18,19 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import dates, images, items, records, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.columns import Column, DateOrder
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
-from hydra_node.protocol.jobs import disk, estimate
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import export, planner
-from hydra_node.roles.sponsor.networks import classify
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import saving
+from hydra_node.models.builtin import classify
+from hydra_node.models.options import TrainingOptions
+from hydra_node.protocol.jobs import estimate
+from hydra_node.roles.sponsor.jobs import export, planner
+from hydra_node.runner import disk
 from tests.support.ipfs.datasets import entry_of
 from tests.support.sandbox import CONFIG_BOMB
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
@@ -139,7 +141,7 @@ def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, 
     assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
     program = open_program(ipfs, spec)
     # Exact matrix products round their operands to 12 bits, so they differ from float32 by about 0.1%.
-    assert plain_loss(tmp_path / "out", export.read_recipe(program).task, data[1]) == pytest.approx(loss, rel=1e-2)
+    assert plain_loss(tmp_path / "out", saving.read_recipe(program).task, data[1]) == pytest.approx(loss, rel=1e-2)
     assert (spec.frozen > spec.parameters / 2) == bool({"lora", "head_only"} & options.keys())
     card = (tmp_path / "out" / "README.md").read_text()
     assert all(part in card for part in (spec.provenance.dataset, "CC0-1.0", "license: mit", "after training"))
@@ -200,8 +202,8 @@ def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, draft):
 
 FIRST_GRADIENTS = """
 import json, sys
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
+from hydra_node.models.options import TrainingOptions
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 with IpfsClient(sys.argv[1]) as ipfs:
@@ -272,9 +274,9 @@ def test_exporting_a_hostile_config_allocates_and_downloads_nothing(ipfs, draft,
     program = replace(program, files={**program.files, "config.json": MemoryFile("config.json", config)})
     if reason:
         with pytest.raises(HydraError, match=reason):
-            export.save_model(program, program.read_parameters(), tmp_path)
+            saving.save_model(program, program.read_parameters(), tmp_path)
     else:
-        export.save_model(program, program.read_parameters(), tmp_path)
+        saving.save_model(program, program.read_parameters(), tmp_path)
         assert transformers.AutoConfig.from_pretrained(tmp_path)._attn_implementation is None
 
 
@@ -335,7 +337,7 @@ def test_an_export_hands_on_no_code_path_or_pickle(ipfs, draft, tmp_path):
     program = replace(program, files={**program.files, **{n: MemoryFile(n, pickle.dumps("evil")) for n in names}})
     out = tmp_path / "out"
     out.mkdir()
-    export.save_model(program, program.read_parameters(), out)
+    saving.save_model(program, program.read_parameters(), out)
     files = [path for path in out.rglob("*") if path.is_file()]
     assert [path.name for path in files if b"evil" in path.read_bytes()] == ["chat_template.original.txt"]
     tokenizer = transformers.AutoTokenizer.from_pretrained(out)
@@ -349,7 +351,7 @@ def test_an_export_that_would_never_end_is_an_error(ipfs, draft, tmp_path, monke
     monkeypatch.setattr(export, "REBUILDING_SECONDS", 20)
     program = with_settings(open_program(ipfs, draft("llama", ANSWERS)), name, **bomb)
     with pytest.raises(HydraError, match="took more than 20 s"):
-        export.save_model(program, program.read_parameters(), tmp_path)
+        saving.save_model(program, program.read_parameters(), tmp_path)
 
 
 def test_model_folder_may_link_only_into_the_hub_cache(draft, tmp_path):
@@ -383,7 +385,7 @@ def test_model_with_several_chat_templates_can_be_loaded(ipfs, draft, tmp_path):
 def test_class_names_are_not_taken_for_loader_settings(ipfs, draft, tmp_path):
     label = Column("label", "category", "label", names=("__label__a", "quantization_config"))
     program = open_program(ipfs, draft("bert", ([TEXTS[0][0], label], TEXTS[1])))
-    export.save_model(program, program.read_parameters(), tmp_path)
+    saving.save_model(program, program.read_parameters(), tmp_path)
     assert tuple(json.loads((tmp_path / "config.json").read_text())["label2id"]) == label.names
 
 

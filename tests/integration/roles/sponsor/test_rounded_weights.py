@@ -11,11 +11,13 @@ from harness.plain_finetune import PlainModel
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.exact.weights import Encoding
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import base_model, export, memory_plan, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import memory_plan, saving
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.support.data import require_data
 from tests.support.exact.architectures import SMOLLM
 from tests.support.hub import require_model
@@ -40,7 +42,7 @@ def describe_job(ipfs, program, rows) -> JobData:
     )
     initial = program.unflatten(program.read_parameters())
     adapters = {name: each for name, each in initial.items() if ".lora_A." in name}
-    return JobData(spec, export.read_recipe(program), program.manifest.max_length, adapters, COLUMNS, batches, held_out)
+    return JobData(spec, saving.read_recipe(program), program.manifest.max_length, adapters, COLUMNS, batches, held_out)
 
 
 @pytest.mark.slow
@@ -54,7 +56,7 @@ def test_the_export_is_within_1_percent_of_float32(ipfs, tmp_path, monkeypatch):
     program = open_program(ipfs, planner.store(ipfs, draft, OPTIONS))
     assert program.spec.frozen_bytes < 1.1 * program.spec.frozen
     train, validation = open_samples(ipfs, program).split(program.spec)
-    export.save_model(program, train_single(program, train, validation.head(1)).parameters, tmp_path)
+    saving.save_model(program, train_single(program, train, validation.head(1)).parameters, tmp_path)
 
     data = describe_job(ipfs, program, rows)
     exported = PlainModel(tmp_path, data).evaluate()["loss"]

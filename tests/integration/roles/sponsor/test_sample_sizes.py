@@ -3,10 +3,10 @@
 import numpy as np
 import pytest
 
+from hydra_node.compute.inputs import open_samples
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.protocol.jobs.inputs import open_samples
 from tests.support.training.programs import mlp_program
 
 NUMBERS = [Column(f"extra{index}", "number", "unused") for index in range(500)]

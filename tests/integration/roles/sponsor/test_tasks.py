@@ -11,13 +11,14 @@ from harness.job_data import read_job
 from harness.plain_finetune import PlainModel
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
+from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.protocol.jobs.inputs import open_program, open_samples
-from hydra_node.roles.sponsor import base_model, export, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
-from hydra_node.roles.sponsor.recipe import Task
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import Task
+from hydra_node.roles.sponsor.jobs import export, planner
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model

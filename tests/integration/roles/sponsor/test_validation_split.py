@@ -12,8 +12,9 @@ from hydra_node.compute.data.samples import Samples
 from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.roles.sponsor import custom, planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.models import custom
+from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.training.pretrained import save_model
 

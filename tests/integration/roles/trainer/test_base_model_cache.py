@@ -6,17 +6,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.compute.inputs import input_bytes, open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs import disk
-from hydra_node.protocol.jobs.inputs import input_bytes, open_program
 from hydra_node.protocol.jobs.job import pin, pin_inputs
-from hydra_node.roles.sponsor import planner
-from hydra_node.roles.sponsor.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs import planner
+from hydra_node.runner import disk
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow

@@ -13,11 +13,11 @@ import pytest
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.events import Event
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs import allowance
 from hydra_node.protocol.jobs.registration import unallocated_stake
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.runner import allowance
+from hydra_node.runner.sandbox import JobSandbox
 from tests.attacks.accounts import close_accounts
 from tests.support import sandbox as hostile
 from tests.support.validator.audited_job import RATE, STAKE, Seat, audited_job
@@ -25,7 +25,7 @@ from tests.support.validator.validators import World, running_world
 
 pytestmark = pytest.mark.slow
 
-HANG = ("hydra_node.protocol.jobs.sandboxed.FlatModel", "", "hang")  # which spares the validators' sandboxes
+HANG = ("hydra_node.runner.sandboxed.FlatModel", "", "hang")  # which spares the validators' sandboxes
 Opened = list[tuple[psutil.Process, weakref.ref[Any]]]
 
 

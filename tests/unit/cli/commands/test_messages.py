@@ -11,10 +11,10 @@ from hydra_node.chain.bindings.events import Accused, TrainerJoined
 from hydra_node.cli.commands import tokens
 from hydra_node.cli.console.client_options import SignerOptions, SwarmOptions
 from hydra_node.cli.console.output import Output
-from hydra_node.client.node import Node
-from hydra_node.client.session import Session
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
 from tests.support.events import FakeHistory, make_event
 
 

@@ -14,10 +14,10 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.recipe import Task
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema
-from hydra_node.roles.sponsor.options import TrainingOptions
-from hydra_node.roles.sponsor.recipe import Task
 from hydra_validator.cli import app as validator
 from tests.support.submissions import read_items
 from tests.unit.cli.commands.test_help import COMMANDS

@@ -21,11 +21,11 @@ from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
-from hydra_node.client import account
-from hydra_node.client.escrow import follow
-from hydra_node.client.session import Session
 from hydra_node.client.submissions import submission_status
 from hydra_node.protocol.jobs import registration
+from hydra_node.roles.participant import account
+from hydra_node.roles.sponsor.following import follow
+from hydra_node.session.session import Session
 from hydra_node.system.terminal import quote
 from tests.support.systems import not_on_windows
 

@@ -54,7 +54,7 @@ def test_an_interrupted_command_abandons_its_threads_after_the_grace_period() ->
     script = """
 import asyncio, signal, threading
 from hydra_node.cli.console import entry
-from hydra_node.client.operation import Operation
+from hydra_node.session.operation import Operation
 
 def export():
     signal.raise_signal(signal.SIGTERM)

@@ -11,9 +11,9 @@ import pytest
 from hydra_node import Client
 from hydra_node.cli.commands.config import set_, unset
 from hydra_node.cli.console.output import Output
-from hydra_node.client import config as settings
-from hydra_node.client.config import SETTINGS, Config, InvalidConfigError
 from hydra_node.errors import HydraError
+from hydra_node.session import config as settings
+from hydra_node.session.config import SETTINGS, Config, InvalidConfigError
 from tests.support.paths import ROOT
 
 

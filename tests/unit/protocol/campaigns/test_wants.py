@@ -2,7 +2,6 @@
 
 import pytest
 
-from hydra_node.client.reference import note_wants
 from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -11,6 +10,7 @@ from hydra_node.protocol.campaigns.coverage import describe_groups
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
+from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
 
 TABLE = {"a.csv": 'age,sex,home,label\n70,F,Peru,>50K\n65,F,"Korea, South",<=50K\n0.1,M,Peru,<=50K\n,,,>50K\n'}

@@ -3,10 +3,10 @@
 import pytest
 
 from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
-from hydra_node.client.job_creation import describe_trust
 from hydra_node.protocol.settlements import SettlementDocument
-from hydra_node.roles.sponsor.assurance import CARD_WORDING, PLAN_WORDING, Assurance
-from hydra_node.roles.sponsor.export import was_fully_replayed
+from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING, PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.jobs.create import describe_trust
+from hydra_node.roles.sponsor.jobs.export import was_fully_replayed
 from tests.support.training.digits import digits_spec
 
 

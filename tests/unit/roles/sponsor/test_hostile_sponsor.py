@@ -7,10 +7,10 @@ from markdown_it import MarkdownIt
 
 from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.datasets.items import Schema
+from hydra_node.gateway.data import examples
 from hydra_node.ipfs.ipld import unixfs
-from hydra_node.roles.sponsor import export
-from hydra_node.roles.sponsor.recipe import Task, TransformersRecipe
-from hydra_node.web.gateway import examples
+from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.roles.sponsor.jobs import export
 from tests.support.training.digits import digits_spec
 
 JUNK = b"not a payload"

@@ -10,16 +10,11 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
+from hydra_node.models import phones
+from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, schedule
+from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.protocol.jobs.estimate import estimate
-from hydra_node.roles.sponsor import phones
-from hydra_node.roles.sponsor.links import MIN_OUTER_STEPS, Links, exchange_seconds
-from hydra_node.roles.sponsor.options import (
-    FROM_SCRATCH,
-    InvalidRequestError,
-    TrainingOptions,
-    apply_overrides,
-    schedule,
-)
+from hydra_node.roles.sponsor.jobs.links import MIN_OUTER_STEPS, Links, exchange_seconds
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 

@@ -9,9 +9,9 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
-from hydra_node.roles.sponsor.outcome import groups, records, statistics, wanted, wording
-from hydra_node.roles.sponsor.outcome.holdout import HoldoutRows
-from hydra_node.roles.sponsor.outcome.results import Estimate, Metric, Outcome, Verdict
+from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording
+from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows
+from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate, Metric, Outcome, Verdict
 
 
 def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):

@@ -2,7 +2,7 @@
 
 from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.roles.sponsor.progress import JobProgress
+from hydra_node.roles.sponsor.jobs.progress import JobProgress
 
 
 def test_the_estimate_ignores_jitter_but_follows_a_slowdown() -> None:

@@ -16,12 +16,12 @@ from hydra_node.cli.main import app
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
-from hydra_node.roles.sponsor.review import display
-from hydra_node.roles.sponsor.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.review.ledger import Ledger
-from hydra_node.roles.sponsor.review.moderation import MODEL, Moderator
-from hydra_node.roles.sponsor.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.review.submissions import Review, apply_review
+from hydra_node.roles.sponsor.campaigns.review import display
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
+from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
+from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
 from hydra_node.system import filesystem
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, write_rows
@@ -81,7 +81,7 @@ def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: Ledger) ->
     ledger.add_delivery(delivery)
     script = """
 import pathlib, psutil, sys
-from hydra_node.roles.sponsor.review.submissions import Ledger, Review
+from hydra_node.roles.sponsor.campaigns.review.submissions import Ledger, Review
 ledger = Ledger(pathlib.Path(sys.argv[1]))
 Review(ledger.delivery(1), ledger).drop(1)
 psutil.Process().kill()

@@ -13,13 +13,13 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.rpc.errors import WrongChainError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import pace
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import BannedError, Trainer
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.roles.trainer.session import TrainingSession
+from hydra_node.runner.sandbox import JobSandbox
 from tests.support.training.digits import digits_spec
 
 

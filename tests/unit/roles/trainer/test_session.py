@@ -14,13 +14,13 @@ from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerm
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
-from hydra_node.protocol.jobs.journal import Journal, step_file
-from hydra_node.protocol.jobs.sandbox import JobSandbox
 from hydra_node.roles.trainer import session as sessions
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
 from hydra_node.roles.trainer.session import TrainingSession
+from hydra_node.runner.journal import Journal, step_file
+from hydra_node.runner.sandbox import JobSandbox
 from tests.support.training.digits import digits_samples
 from tests.support.training.in_process_swarm import one_step
 from tests.support.training.programs import digits_program

@@ -15,10 +15,10 @@ from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs import accusations
-from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
+from hydra_node.runner import accusations
+from hydra_node.runner.accusations import Judgment
+from hydra_node.runner.replay import Offence
 from hydra_validator.audit.settlement import Holdings
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
@@ -181,7 +181,7 @@ def test_a_wrong_number_of_samples_convicts_without_a_replay(
     job: RecordedJob, monkeypatch: pytest.MonkeyPatch, named: tuple[str, ...]
 ) -> None:
     step = job.restart().step({EVE: lambda claim: replace(claim, samples=5)})
-    monkeypatch.setattr("hydra_node.protocol.jobs.replay.contribution", None)
+    monkeypatch.setattr("hydra_node.runner.replay.contribution", None)
     assert job.judge(job.accuse(step.signed, step.before, *named)).culprits == {wallet_of(EVE): Offence.SAMPLES}
 
 

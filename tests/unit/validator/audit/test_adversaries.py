@@ -11,8 +11,8 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.tensor.codec import Piece, measure
-from hydra_node.protocol.jobs.replay import Offence, replay_contribution
 from hydra_node.protocol.jobs.segments import SignedStep
+from hydra_node.runner.replay import Offence, replay_contribution
 from hydra_validator.audit.follower import RefutedStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, program, three_trainers

@@ -11,8 +11,8 @@ from msgspec import structs
 from hydra_node.allreduce.core import record
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.data.sampler_state import MAX_LISTED, SamplerState
-from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import InvalidStepError
+from hydra_node.runner.replay import Offence
 from hydra_validator.audit.follower import EMPTY_STEPS, RefutedStep
 from tests.support.training.positions import trained_positions
 from tests.support.validator.following import follow, follower_of

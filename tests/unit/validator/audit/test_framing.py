@@ -11,7 +11,7 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.engine.model import FlatModel
-from hydra_node.protocol.jobs.replay import replay
+from hydra_node.runner.replay import replay
 from tests.support.validator.hostile_view import HostileView
 from tests.support.validator.scripted_swarm import DATA, identities, program
 from tests.support.validator.simulated_trainers import Trainer, VirtualSwarm

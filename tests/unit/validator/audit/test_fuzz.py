@@ -12,9 +12,9 @@ from hydra_node.allreduce.core import messages
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.journal import parse_entry
-from hydra_node.protocol.jobs.replay import replay
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, encode_segment
+from hydra_node.runner.journal import parse_entry
+from hydra_node.runner.replay import replay
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.recorded_job import JOB_ID, RATE, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, PEERS, Step, three_trainers, wallet_of

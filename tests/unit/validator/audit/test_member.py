@@ -13,7 +13,7 @@ from hydra_node.allreduce.core.messages import pack_entries
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.protocol.jobs.journal import Activity, JournalStatus
+from hydra_node.runner.journal import Activity, JournalStatus
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
 from hydra_validator.audit.backlog import Sampling

@@ -14,8 +14,8 @@ import pytest
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.data.samples import InvalidSamplesError, LazySamples
 from hydra_node.compute.optim import optimizers
-from hydra_node.protocol.jobs.replay import Offence, replay
 from hydra_node.protocol.jobs.segments import InvalidStepError
+from hydra_node.runner.replay import Offence, replay
 from tests.support.paths import ROOT
 from tests.support.validator.scripted_swarm import ANN, BEN, DATA, EVE, PEERS, Claim, Lie, negated, three_trainers
 

@@ -24,9 +24,9 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
-from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
+from hydra_node.runner.accusations import Judgment
+from hydra_node.runner.replay import Offence
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.replay_queue import ReplayQueue
@@ -216,7 +216,7 @@ async def test_a_juror_that_cannot_run_the_model_casts_the_same_ballot(job: Reco
 
     (job.bench.journal.folder / "state-1").unlink()
     with contextlib.closing(job.new_bench()) as bench:
-        await bench.compute("sabotage", partial(crash_in, "hydra_node.protocol.jobs.accusations.replay"))
+        await bench.compute("sabotage", partial(crash_in, "hydra_node.runner.accusations.replay"))
         unable = await round_.load(bench, round_.opened)
         with pytest.raises(CouldNotCheckError, match="accusation 0"):  # a member backs only what it has replayed
             await job.result(unable, vote_of(round_, report))
@@ -260,7 +260,7 @@ async def test_a_replay_that_fails_here_burns_no_bond_but_a_withheld_file_does(j
     false = job.restart().step({EVE: negated})
     job.accuse(false.signed, false.before)
     job.accuse_file(WITHHELD)
-    await job.bench.compute("sabotage", partial(plant, "hydra_node.protocol.jobs.accusations.judge", "", effect))
+    await job.bench.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", effect))
     if effect == "hang":
         job.bench._replay_limits = job.bench._replay_limits._replace(seconds=0.2)
     round_ = await job.open_round()
@@ -276,7 +276,7 @@ async def test_outsiders_can_waste_the_time_of_only_one_replay_between_votes(job
     bench, step = job.bench, job.restart().step()
     first = job.accuse(step.signed, step.before)
     second, by_member = (job.accuse_file(first.cid, name) for name in ("another wallet", "member"))
-    await bench.compute("sabotage", partial(plant, "hydra_node.protocol.jobs.accusations.judge", "", "hang"))
+    await bench.compute("sabotage", partial(plant, "hydra_node.runner.accusations.judge", "", "hang"))
     bench._replay_limits = bench._replay_limits._replace(seconds=0.2)
     with pytest.raises(CouldNotCheckError, match="took more than"):
         await bench.judgment(first, in_vote=False)

@@ -6,9 +6,9 @@ from unittest.mock import MagicMock
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
 from hydra_node.protocol.curves import StepMetrics
-from hydra_node.protocol.jobs.accusations import Judgment
-from hydra_node.protocol.jobs.replay import Offence
 from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
+from hydra_node.runner.accusations import Judgment
+from hydra_node.runner.replay import Offence
 from hydra_validator.audit.settlement import (
     MAX_PENALTIES,
     PaidSegment,

@@ -1,0 +1,148 @@
+"""What each trainer of a home is doing, in a file that `volunteer status` and the dashboard read."""
+
+import contextlib
+import logging
+import os
+import time
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Self
+
+import msgspec
+from msgspec.structs import replace
+
+from hydra_node import events
+from hydra_node.daemon import folder_of
+from hydra_node.daemon.limits import Limits
+from hydra_node.errors import HydraError
+from hydra_node.events import Event, Notice, Topic
+from hydra_node.session.registry import processes
+from hydra_node.system.filesystem import private_directory, read_shared, write_private
+
+NOT_RUNNING = "the trainer is not running"
+KEPT_MESSAGES = 8
+MAX_MESSAGE_LENGTH = 500  # it may quote a stranger
+
+_log = logging.getLogger(__name__)
+
+
+class State(StrEnum):
+    """What a trainer is doing."""
+
+    STOPPED = auto()
+    WAITING = auto()
+    PREPARING = auto()
+    TRAINING = auto()
+    PAUSED = auto()
+
+
+class JobProgress(msgspec.Struct, frozen=True):
+    """A job that is at `step` of its `steps`, in which a trainer has computed `samples` for `rate_wei` each."""
+
+    steps: int
+    local_steps: int
+    rate_wei: int
+    step: int = 0
+    samples: int = 0
+
+
+class Activity(msgspec.Struct, frozen=True, kw_only=True):
+    """What the trainer of one wallet last reported.
+
+    Attributes:
+        state: "stopped", "waiting", "preparing", "training" or "paused".
+        detail: What exactly it is doing, or why it is not training.
+        limits: Those that it applies, with its `disk_limit` in GB.
+        jobs: Its unfinished jobs, by number.
+        messages: Its latest messages with their Unix times, oldest first.
+        pid: Its process, which is registered in `folder` while it runs.
+    """
+
+    wallet: str
+    pid: int
+    folder: str
+    state: State = State.PREPARING
+    detail: str = "starting"
+    limits: Limits | None = None
+    disk_limit: float = 0.0
+    jobs: dict[int, JobProgress] = {}
+    messages: tuple[tuple[int, str], ...] = ()
+
+    @classmethod
+    def starting(cls, home: Path, wallet: str, folder: Path) -> Self:
+        """Return this process's first report. It keeps the wallet's unfinished jobs, whose pay is still pending."""
+        jobs = next((each.jobs for each in read_all(home) if each.wallet == wallet), {})
+        return cls(wallet=wallet, pid=os.getpid(), folder=str(folder), jobs=jobs)
+
+    def after(self, event: Event) -> Self:
+        """Return the activity that follows from one of the trainer's events."""
+        if isinstance(event, events.Step):
+            return self._after_step(event)
+        text = str(event)[:MAX_MESSAGE_LENGTH]
+        jobs = dict(self.jobs)
+        if isinstance(event, events.Joined) and event.job:
+            samples = jobs[event.job].samples if event.job in jobs else 0
+            jobs[event.job] = JobProgress(
+                event.steps * event.local_steps, event.local_steps, event.rate_wei, samples=samples
+            )
+        if isinstance(event, events.Done) and event.job:
+            jobs.pop(event.job, None)
+        changed = replace(self, jobs=jobs)
+        if text:
+            # A message that repeats, as during an outage, must not displace the others.
+            others = [each for each in self.messages if each[1] != text]
+            changed = replace(changed, messages=(*others, (int(time.time()), text))[-KEPT_MESSAGES:])
+        if state := _state_after(event):
+            changed = replace(changed, state=state, detail=text)
+        return changed
+
+    def _after_step(self, step: events.Step) -> Self:
+        if step.job not in self.jobs:
+            return self
+        job = self.jobs[step.job]
+        job = replace(job, step=(step.step + 1) * job.local_steps, samples=step.credited)
+        share = step.share / max(step.samples, 1)
+        # The time shows whether the swarm has stalled since.
+        detail = f"job {step.job} reached step {job.step:,} of {job.steps:,} at {time.strftime('%H:%M')}"
+        detail += f", with {share:.0%} of the samples from this machine"
+        return replace(self, state=State.TRAINING, detail=detail, jobs=self.jobs | {step.job: job})
+
+
+def _state_after(event: Event) -> State | None:
+    """Return the state that an event begins. Most begin none, such as those about the pay of an earlier job."""
+    match event:
+        case events.Fetching() | events.Benchmark() | events.FetchingCheckpoint() | Notice(topic=Topic.RESUMED):
+            return State.PREPARING
+        case events.Joined() | events.Trained() | events.WorkOmitted():
+            return State.WAITING
+        case Notice(topic=Topic.WAITING | Topic.PASSED_OVER | Topic.AWAITING_COMMITTEE | Topic.AWAITING_SETTLEMENT):
+            return State.WAITING
+        case Notice(topic=Topic.PAUSED):
+            return State.PAUSED
+    return None
+
+
+def publish(home: Path, activity: Activity) -> None:
+    """Replace a trainer's report. A failure is only logged, since training does not depend on it."""
+    try:
+        folder = private_directory(folder_of(home) / "trainers")
+        write_private(folder / f"{activity.wallet}.json", msgspec.json.encode(activity))
+    except (HydraError, OSError) as error:
+        _log.info("cannot publish the trainer's activity: %s", error)
+
+
+def read_all(home: Path) -> list[Activity]:
+    """Return the reports of all wallets that have trained in a home, by name."""
+    found = []
+    for file in sorted(folder_of(home).glob("trainers/*.json")):
+        with contextlib.suppress(msgspec.DecodeError, RecursionError):  # of another release; a start replaces it
+            found.append(_verified(msgspec.json.decode(read_shared(file), type=Activity)))
+    return found
+
+
+def _verified(activity: Activity) -> Activity:
+    """Correct the report of a trainer that had no time to say that it stopped."""
+    is_alive = any(each.pid == activity.pid for each in processes(Path(activity.folder)).values())
+    if is_alive or activity.state is State.STOPPED:
+        return activity
+    return replace(activity, state=State.STOPPED, detail="the trainer was killed, or the computer was shut down")

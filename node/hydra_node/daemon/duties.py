@@ -1,0 +1,237 @@
+"""What a node does for its wallet's jobs. Duties follow from the chain and are idempotent, so a crash loses none."""
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple, Self
+
+from hydra_node.chain.abi.reverts import TokenRefusedError
+from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.outbox import TxState
+from hydra_node.errors import HydraError
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
+from hydra_node.protocol.jobs import registration
+from hydra_node.protocol.jobs.job import NoModelError, pin_model
+from hydra_node.roles.contributor.submit import reveal_due
+from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
+from hydra_node.runner import disk
+from hydra_node.session.config import Config
+from hydra_node.session.registry import Rank, processes
+from hydra_node.system.filesystem import private_directory
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 2.0
+MAX_BACKOFF_SECONDS = 3600.0
+MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
+MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
+SWEEP_SECONDS = 60.0
+HEAD_START = 1 / 3  # of a reveal window, in which an attending process reveals alone, so that gas is not paid twice
+
+
+class Involvement(StrEnum):
+    """The part that a wallet plays in a job."""
+
+    SPONSOR = auto()
+    CONTRIBUTOR = auto()
+    TRAINER = auto()
+
+
+class Duty(NamedTuple):
+    """A job that needs something from the wallet's node."""
+
+    job: int
+    role: Involvement
+
+
+@dataclass
+class DutyList:
+    """The duties of `account` on the client's chain. An empty file in the data directory marks each finished one."""
+
+    _folder: Path
+    _client: ChainClient
+    _account: str
+
+    @cached_property
+    def _done(self) -> Path:
+        network = f"{chain_name(self._client.rpc)}-{self._client.deployment.fingerprint}"
+        return self._folder / "duties" / f"{network}-{self._account}"
+
+    def pending(self) -> list[Duty]:
+        """Return the unfinished duties. Blocking."""
+        history = self._client.history
+        account = self._account
+        history.refresh()
+        left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
+        joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
+        commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
+        jobs = {
+            Involvement.SPONSOR: [event.job_id for event in history.find(JobOpened, sponsor=account)],
+            Involvement.CONTRIBUTOR: [event.job_id for event in commits],
+            Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
+        }
+        duties = {Duty(job, role) for role, found in jobs.items() for job in found}
+        return sorted(duty for duty in duties if not self._marker(duty).exists())
+
+    def finish(self, duty: Duty) -> None:
+        private_directory(self._done)
+        self._marker(duty).touch()
+
+    def _has_work(self, job: int) -> bool:
+        return lifecycle.job_state(self._client.history, job).has_work
+
+    def _marker(self, duty: Duty) -> Path:
+        return self._done / f"{duty.role}-{duty.job}"
+
+
+class Duties:
+    """Performs the duties of `account`. With a read-only client, those that need a signature stay pending.
+
+    Attributes:
+        idle: Whether no duty is left or on its way, except for those that keep failing.
+        delayed_at: The monotonic time since which every poll has failed, or 0.
+    """
+
+    def __init__(self, host: Host, client: ChainClient, account: str, config: Config) -> None:
+        self._config = config
+        self._host = host
+        self._client = client
+        self._account = account
+        self._failures: Counter[Duty] = Counter()
+        self._retry_at: dict[Duty, float] = {}
+        self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
+        self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
+        self._list = DutyList(host.directory, client, account)
+        self._sweep_at = 0.0
+        self.idle = False
+        self.delayed_at = 0.0
+
+    async def run(self, on_poll: Callable[[Self], None] = lambda _: None) -> None:
+        """Poll the chain and start each due duty, until canceled. `on_poll` can watch the attributes."""
+        tasks = TaskOwner()
+        running: dict[Duty, asyncio.Task[None]] = {}
+        try:
+            while True:
+                await asyncio.sleep(POLL_SECONDS)
+                running = {duty: task for duty, task in running.items() if not task.done()}
+                for duty in await self._poll():
+                    if duty not in running:
+                        running[duty] = tasks.start(self._attempt(duty))
+                on_poll(self)
+        finally:
+            await tasks.close()
+
+    async def _poll(self) -> list[Duty]:
+        """Return the duties that are due, and that are not left to another process."""
+        try:
+            expects_more = await asyncio.to_thread(self._expects_more)  # first, or a duty could slip between the two
+            pending = await asyncio.to_thread(self._list.pending)
+            if time.monotonic() >= self._sweep_at:
+                self._sweep_at = time.monotonic() + SWEEP_SECONDS
+                await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
+        except (HydraError, OSError) as error:
+            log.log(logging.DEBUG if self.delayed_at else logging.WARNING, "duties are delayed: %s", error)
+            self.delayed_at = self.delayed_at or time.monotonic()
+            return []
+        self.delayed_at = 0.0
+        self.idle = not expects_more and all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+        attended = self._attended()
+        due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
+        # A process attends to one submission, but the wallet may have made others to the same campaign.
+        return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
+
+    def _expects_more(self) -> bool:
+        """Return whether a command or a pending transaction may yet add a duty, such as a reveal that saves a bond."""
+        if any(each.rank is Rank.COMMAND for each in processes(self._host.directory).values()):
+            return True
+        sender = self._client.sender
+        if sender is None:
+            return False
+        for entry in sender.outbox.unsettled():
+            if entry.state is TxState.SENT:
+                sender.tracker.refresh(entry)  # its caller may be gone
+                return True
+        return False
+
+    def _attended(self) -> set[int]:
+        return {job for each in processes(self._host.directory).values() for job in each.attending}
+
+    def _is_unused(self, job: int) -> bool:
+        """Return whether a trainer fetched a job's inputs, but then did not join it or left before it began."""
+        return job not in self._attended() and not any(self._client.training.trainer(job, self._account).peer_key)
+
+    async def _attempt(self, duty: Duty) -> None:
+        ended = lifecycle.job_state(self._client.history, duty.job).ended_at
+        try:
+            if duty.role is Involvement.CONTRIBUTOR and duty.job in self._attended():
+                if not ended and self._client.sender is not None:
+                    await asyncio.to_thread(reveal_due, self._host, self._client, duty.job, HEAD_START)
+            elif not ended:
+                await self._serve(duty)
+            elif duty.role is Involvement.SPONSOR or self._client.sender is not None:
+                async with self._slots:
+                    await self._conclude(duty)
+                self._list.finish(duty)
+                log.info("job %d: finished the duties of its %s", *duty)
+        except (HydraError, OSError) as error:
+            log.warning("job %d: %s", duty.job, error)
+            if ended or isinstance(error, TokenRefusedError):
+                self._failures[duty] += 1
+            backoff = POLL_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
+            self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
+
+    async def _serve(self, duty: Duty) -> None:
+        """Act on a running job. Serving its content takes no action, since that is pinned."""
+        client = self._client
+        if client.sender is None:
+            return
+        if duty.role is Involvement.CONTRIBUTOR:
+            await asyncio.to_thread(reveal_due, self._host, client, duty.job)
+        elif duty.role is Involvement.TRAINER:
+            await self._claim(duty.job)
+        job = lifecycle.job_state(client.history, duty.job)
+        # Validators advance a job, so only its expiry is left to this wallet.
+        if await asyncio.to_thread(chain_time, client.rpc) > (job.expiry if job.started_at else job.form_by):
+            await asyncio.to_thread(lifecycle.advance, client, duty.job)
+
+    async def _conclude(self, duty: Duty) -> None:
+        client = self._client
+        host = self._host
+        if duty.role is Involvement.TRAINER:
+            await asyncio.to_thread(registration.release_ended, client)
+            await self._claim(duty.job)
+            await asyncio.to_thread(disk.discard_job, host.store, host.directory / "training", duty.job)
+        elif duty.role is Involvement.CONTRIBUTOR:
+            await asyncio.to_thread(settle_bonds, client, job_id=duty.job)
+            await self._claim(duty.job)
+        elif lifecycle.job_state(client.history, duty.job).kind == Kind.TRAINING:
+            with contextlib.suppress(NoModelError):
+                log.info("job %d: pinned the model %s", duty.job, await pin_model(client, host.ipfs, duty.job))
+        else:
+            sponsor = Sponsor(host, client, lambda event: log.info("job %d: %s", duty.job, event))
+            with contextlib.suppress(CampaignFailedError):
+                await sponsor.build_dataset(duty.job, self._config)
+        if client.sender is not None:
+            await asyncio.to_thread(actions.collect, client)
+
+    async def _claim(self, job: int) -> None:
+        result = final_result(self._client.history, job)
+        if result != self._claimed.get(job):
+            paid = await claim_job(self._client, self._host.ipfs, job)
+            if paid:
+                log.info("job %d: claimed %s", job, self._client.currency.format(paid))
+            self._claimed[job] = result

@@ -1,0 +1,64 @@
+"""How a volunteer was started, saved for the process that starts at login without options or variables."""
+
+from dataclasses import fields, replace
+from pathlib import Path
+from typing import Any, Self
+
+import msgspec
+
+from hydra_node.daemon import folder_of
+from hydra_node.errors import HydraError
+from hydra_node.session import config as settings
+from hydra_node.session.config import Config
+from hydra_node.session.session import Session
+from hydra_node.system.filesystem import private_directory, read_shared, write_private
+
+_FILE = "enrollment.json"
+
+
+class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
+    """The wallet that volunteers, and its options.
+
+    Attributes:
+        address: The wallet's address on this network.
+        keyring_entry: The address in the wallet's file, under which its password is saved for all networks.
+        escrow: The address of that contract, by which `start` and the trainer notice a change of network.
+        min_pay_wei: As `min_pay` in `TrainerOptions`.
+        variables: The settings that were not from the configuration file, as environment variables.
+    """
+
+    wallet: str
+    address: str
+    keyring_entry: str
+    escrow: str
+    min_pay_wei: int | None
+    variables: dict[str, str]
+
+    @classmethod
+    def load(cls, home: Path) -> Self | None:
+        """Return the enrollment of a home, if it has one. Raises HydraError if the file is damaged."""
+        path = folder_of(home) / _FILE
+        try:
+            return msgspec.json.decode(read_shared(path), type=cls)
+        except FileNotFoundError:
+            return None
+        except (msgspec.DecodeError, RecursionError):
+            raise HydraError(f"cannot read {path}", remedy="delete it, and run: hydra-node volunteer start") from None
+
+    def save(self, home: Path) -> None:
+        write_private(private_directory(folder_of(home)) / _FILE, msgspec.json.encode(self))
+
+
+def lasting_password_file(config: Config) -> Path | None:
+    """Return the password file, unless it is a pipe, which a later process could not read."""
+    file = config.password_file
+    return file if file and file.is_file() else None
+
+
+def unsaved_settings(session: Session) -> dict[str, str]:
+    """Return the variables for those of a session's settings that differ from the file. The rest should follow it."""
+    config = replace(session.config, password_file=lasting_password_file(session.config))
+    names = {each.name for each in fields(Config)}
+    saved: dict[str, Any] = {name: text for name, text in settings.saved(config.home).items() if text and name in names}
+    from_file = Config(home=config.home, **saved).environment()
+    return {name: value for name, value in config.environment().items() if value != from_file[name]}

@@ -1,0 +1,211 @@
+"""From a join link to a trainer in the background. Each stage skips what an earlier run has done."""
+
+import contextlib
+import os
+import time
+from pathlib import Path
+
+from hydra_node.chain.enums import Role
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
+from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
+from hydra_node.daemon.enrollment import Enrollment, lasting_password_file, unsaved_settings
+from hydra_node.daemon.limits import LimitSource
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import AwaitingFunds, Busy, Staked, VolunteerStarted
+from hydra_node.protocol.jobs.registration import stake_up_to
+from hydra_node.protocol.terms import usual_stake
+from hydra_node.roles.participant import networks
+from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.session.node import Node
+from hydra_node.session.registry import Rank, processes
+from hydra_node.session.session import Session
+from hydra_node.system import supervisor
+from hydra_node.system.processes import python_command
+from hydra_node.system.sandbox import confinement
+
+USUAL_STAKES = 10
+"""The most that is staked by default. A job may ask for several usual stakes, and holds them while the next begins."""
+FUNDS_POLL_SECONDS = 3.0
+START_SECONDS = 300.0  # at low priority, on a computer that may be busy
+
+
+def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount, at_login: bool) -> int:
+    """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
+    home = session.config.home
+    LimitSource(home).read()  # an invalid limit is reported here, and not in a log
+    if shortfall := confinement.shortfall():
+        session.note(f"warning: {shortfall}")
+    if link:
+        networks.adopt(session, link, rpc, replace=False)
+    elif rpc:
+        raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
+    least_pay = _least_pay(session, min_pay)
+    if all(each.name != session.wallet_name for each in session.wallets.list()):
+        session.wallets.new(session.wallet_name, session.password(is_new=True))
+    wallet = session.wallets.require(session.wallet_name)
+    session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")
+
+    pid = next((each.pid for each in processes(folder_of(home)).values()), None)
+    _require_no_other_trainer(session, pid)
+    staked = _stake(session, stake)
+
+    enrollment = Enrollment(
+        wallet=wallet.name,
+        address=session.address,
+        keyring_entry=wallet.address,
+        escrow=session.reader.escrow.address,
+        min_pay_wei=least_pay,
+        variables=unsaved_settings(session),
+    )
+    if pid is None or enrollment != Enrollment.load(home):
+        password = verified_password(session)
+        if at_login and not lasting_password_file(session.config):
+            _save_for_login(session, password)
+        session.report(Busy("starting the trainer"))
+        background.stop(folder_of(home), background.STOP_SECONDS)
+        enrollment.save(home)
+        pid = _launch(session, password)
+
+    text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
+    if paused := pause.current(home):
+        text = f"the trainer runs, but {paused}; to continue: hydra-node volunteer resume"
+    session.report(VolunteerStarted(text, pid, staked))
+    return pid
+
+
+def service_command(home: Path) -> list[str]:
+    """Return the command line of the volunteer's process."""
+    return python_command("-m", "hydra_node.daemon", str(home))
+
+
+def verified_password(session: Session) -> Password:
+    """Return the password that unlocks the wallet, without asking if the keyring has it. Raises HydraError."""
+    if session.given_password is None and session.config.password_file is None:
+        with contextlib.suppress(HydraError):  # there is none, or it is out of date
+            saved = saved_password.load(session.wallet_file.address)
+            session.wallets.load(session.wallet_name, saved)
+            return saved
+    session.unlock()
+    return session.password()
+
+
+def _save_for_login(session: Session, password: Password) -> None:
+    """Keep the start at login working, since it may have been set up with another wallet or a password file."""
+    try:
+        saved_password.save(session.wallet_file.address, password)
+    except HydraError as error:  # as over SSH, from where the trainer must still start
+        session.note(f"warning: the trainer may not start at the next login: {error}")
+    else:
+        session.note("the wallet's password is in the system's keyring, for the start at login")
+
+
+def _least_pay(session: Session, min_pay: Amount) -> int | None:
+    currency = session.reader.currency
+    if min_pay != "":
+        return positive_amount(min_pay, currency)
+    earlier = Enrollment.load(session.config.home)
+    return earlier.min_pay_wei if earlier else None
+
+
+def _stake(session: Session, wanted: Amount) -> int:
+    """Wait for funds, stake what is missing once the user agrees, and return the total stake in wei."""
+    client = session.reader
+    usual = usual_stake(client)
+    needed = usual if wanted == "" else positive_amount(wanted, client.currency)
+    if needed < client.training.min_trainer_stake():
+        expected = f"about {client.currency.format(usual, 'up')}"
+        raise InvalidOptionError("no job accepts so small a stake", expected=expected, remedy="raise --stake")
+    if wanted == "" and _has_outside_token(session) and client.stakes.stake_of(Role.TRAINER, session.address) < needed:
+        # The default follows from the deployment's parameters, so a link's author would choose how much is at risk.
+        raise InvalidOptionError(
+            f"there is no default stake in {client.currency.symbol}, which also exists outside this network",
+            remedy="pass --stake with what you would entrust to its validators; "
+            f"jobs here usually ask for {client.currency.format(usual, 'up')}",
+        )
+    _wait_for_funds(session, needed)
+    account = client.stakes.account_of(Role.TRAINER, session.address)
+    if account.active >= needed:
+        return account.active
+
+    total = min(USUAL_STAKES * usual, _holdings(session)) if wanted == "" else needed
+    session.confirm(
+        f"Stake {client.currency.format(total - account.active, 'exact')} from {session.address}?"
+        " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
+    )
+    signer = session.signer  # this may ask for the password, so it precedes the spinner
+    session.report(Busy("waiting for the chain"))
+    added = stake_up_to(signer, total - account.allocated)
+    session.report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
+    return total
+
+
+def _has_outside_token(session: Session) -> bool:
+    """Return whether the network pays in an existing token, which the wallet may hold for other purposes."""
+    origin = session.reader.deployment.origin
+    return session.host_key is None and origin is not None and bool(origin.parameters.get("token"))
+
+
+def _holdings(session: Session) -> int:
+    """Return the wei that the wallet could have at stake, including what it already has."""
+    client = session.reader
+    return client.token.balance_of(session.address) + client.stakes.stake_of(Role.TRAINER, session.address)
+
+
+def _wait_for_funds(session: Session, stake: int) -> None:
+    """Return once the wallet has `stake` wei and some gas. Whenever what it lacks changes, say how to get that."""
+    if _shortage(session, stake):
+        networks.ask_faucet(session.reader, session.address)
+    reported = None
+    while shortage := _shortage(session, stake):
+        if shortage != reported:
+            session.report(shortage)
+            session.report(Busy("waiting for the funds; you can also press Ctrl-C, and rerun this command later"))
+            reported = shortage
+        time.sleep(FUNDS_POLL_SECONDS)
+
+
+def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
+    client, address = session.reader, session.address
+    missing = max(0, stake - _holdings(session))
+    needs_gas = not client.rpc.balance_of(address)
+    lacking = []
+    if missing:
+        lacking.append(f"{client.currency.format(missing, 'up')} to stake")
+    if needs_gas:
+        lacking.append("some ether for gas")
+    if not lacking:
+        return None
+    remedy = funding_remedy(client.deployment.chain_id, address, " and ".join(lacking))
+    return AwaitingFunds(f"the wallet needs funds: {remedy}", address, missing, needs_gas)
+
+
+def _require_no_other_trainer(session: Session, volunteer: int | None) -> None:
+    for each in processes(Node(session).folder).values():
+        if each.rank is Rank.EXCLUSIVE and each.pid != volunteer:
+            remedy = f"choose another --wallet, or run: hydra-node node stop --wallet {session.wallet_name}"
+            raise HydraError(f"process {each.pid} already works with this wallet", remedy=remedy)
+
+
+def _launch(session: Session, password: Password) -> int:
+    """Start the volunteer's process, and return its ID once it has reported. Raises ProcessFailedError."""
+    home = session.config.home
+    # It takes its settings from the enrollment, as it will at login.
+    withheld = {PASSWORD_VARIABLE, *session.config.environment()}
+    environment = {name: value for name, value in os.environ.items() if name not in withheld}
+    child = supervisor.start(
+        "the volunteer's trainer",
+        [*service_command(home), "--password-on-stdin"],
+        folder_of(home) / "start.log",
+        environment=environment,
+        secret=password.encode() + b"\r\n",  # the reader strips exactly this ending
+    )
+
+    def first_report() -> activity.Activity | None:
+        return next((each for each in activity.read_all(home) if each.pid == child.identity.pid), None)
+
+    report = child.wait_until_ready(first_report, START_SECONDS)
+    if report.limits is None:  # it has failed before it began to apply them
+        child.stop()
+        raise HydraError(f"the trainer did not start: {report.detail}", remedy=f"see {folder_of(home) / LOG_FILE}")
+    return report.pid

@@ -1,0 +1,56 @@
+"""A pause of all trainers in a home. It is a file, so that it outlasts restarts of a trainer and of the computer."""
+
+import datetime
+import logging
+import time
+from pathlib import Path
+
+import msgspec
+
+from hydra_node.daemon import folder_of
+from hydra_node.system import filesystem
+
+_log = logging.getLogger(__name__)
+
+
+class Pause(msgspec.Struct, frozen=True):
+    """A pause for some `reason`, which lasts `until` a Unix time, or else until the owner ends it."""
+
+    reason: str = "you have asked for a pause"
+    until: float | None = None
+
+    def __str__(self) -> str:
+        if self.until is None:
+            return self.reason
+        return f"{self.reason} until {datetime.datetime.fromtimestamp(self.until):%H:%M on %d %b}"
+
+
+def begin(home: Path, pause: Pause) -> None:
+    """Pause the trainers, in place of any earlier pause."""
+    filesystem.private_directory(folder_of(home))
+    try:
+        filesystem.write_private(_file(home), msgspec.json.encode(pause))
+    except OSError as error:
+        _file(home).write_bytes(b"")  # which fits on a full disk, and counts as a pause
+        _log.warning("cannot save the pause (%s), so it lasts until you resume", error.strerror)
+
+
+def end(home: Path) -> None:
+    """End the pause, if there is one."""
+    filesystem.remove(_file(home))
+
+
+def current(home: Path) -> Pause | None:
+    """Return the pause that holds now."""
+    try:
+        pause = msgspec.json.decode(filesystem.read_shared(_file(home)), type=Pause)
+    except FileNotFoundError:
+        return None
+    except (msgspec.DecodeError, RecursionError):  # a damaged file still shows that a pause was wanted
+        return Pause()
+    is_over = pause.until is not None and pause.until <= time.time()
+    return None if is_over else pause
+
+
+def _file(home: Path) -> Path:
+    return folder_of(home) / "pause.json"

@@ -1,0 +1,156 @@
+"""A trainer as a client starts it: its options, its stake, and a line of progress for its owner."""
+
+import os
+import time
+from dataclasses import dataclass, replace
+
+from msgspec import structs
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Kind, Role
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.daemon.activity import Activity
+from hydra_node.daemon.governor import Governor
+from hydra_node.daemon.limits import STRANGER_UPLOAD_LIMIT, Limits, LimitSource
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.node.peer import PeerOptions
+from hydra_node.protocol.jobs.registration import require_open
+from hydra_node.protocol.terms import usual_stake
+from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.trainer.agent import train
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.session.config import Config
+from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
+from hydra_node.session.registry import Registration
+from hydra_node.session.session import Session
+from hydra_node.system import terminal
+
+PROGRESS_SECONDS = 5.0
+TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
+"""A trainer lends its uplink to its jobs, and not to whoever asks."""
+
+
+def limit_source(config: Config, **arguments: object) -> LimitSource:
+    """Return a source of limits in which `arguments` override the settings. Raises InvalidConfigError."""
+    # An upload limit that the configuration has merely loaded from the settings must go on following them.
+    if config.upload_limit != LimitSource(config.home).read().upload_limit:
+        arguments["upload_limit"] = config.upload_limit
+    source = LimitSource(config.home, arguments)
+    source.read()  # fail before anything is staked
+    return source
+
+
+def start(
+    session: Session, options: TrainerOptions, limits: LimitSource, stake: Amount, min_pay: Amount
+) -> Operation[None]:
+    """Complete the options with their amounts, and start the trainer. See `Client.train`."""
+    _require_one_process()
+    if options.follow and options.job_id:
+        raise InvalidOptionError("--job cannot be used with --follow", remedy="remove one of them")
+    client = session.connect(signing=True, daemon=True)
+    if options.job_id is not None:
+        require_job(client, options.job_id, Kind.TRAINING)
+        require_open(client, options.job_id)
+    least_pay = positive_amount(min_pay, client.currency) if min_pay != "" else None
+    wei = confirm_stake(session, client, Role.TRAINER, stake)
+    _warn_if_unfunded(session, client, wei)
+    return launch(session, client, replace(options, stake=wei, min_pay=least_pay), limits)
+
+
+def launch(session: Session, client: ChainClient, options: TrainerOptions, limits: LimitSource) -> Operation[None]:
+    """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
+
+    async def work(report: Listener) -> None:
+        async with Node(session).exclusive(client, TRAINER_PEER, keys=True) as (host, me):
+            report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
+            await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
+
+    return session.start(work, daemon=client)
+
+
+async def train_within(
+    limits: LimitSource,
+    host: Host,
+    client: ChainClient,
+    options: TrainerOptions,
+    *,
+    wallet: str,
+    me: Registration,
+    report: Listener,
+) -> None:
+    """Train under the owner's changing limits, and publish the activity under the name of the `wallet`."""
+    governor = Governor(limits, host.store, Activity.starting(limits.home, wallet, host.directory))
+    governed = replace(options, availability=governor)
+    lines = ProgressLines(report, client.currency)
+
+    def apply(now: Limits) -> None:
+        memory_bytes = int(now.memory_limit * 1e6)
+        governed.worker = replace(
+            options.worker, threads=now.usable_threads, cpu_limit=now.cpu_limit, memory_limit=memory_bytes
+        )
+        host.exchange.uploads.set_rate(now.upload_limit and now.upload_limit * 1e6)
+
+    def observe(event: Event) -> None:
+        governor.observe(event)
+        lines.report(event)
+
+    async with governor.governing(apply):
+        await train(host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
+
+
+@dataclass
+class ProgressLines:
+    """Passes a trainer's events on, and gives a `Step` a message every few seconds."""
+
+    listener: Listener
+    currency: Currency
+    _joined: Joined | None = None
+    _next_line_at: float = 0.0
+
+    def report(self, event: Event) -> None:
+        if isinstance(event, Joined):
+            self._joined = event
+        if isinstance(event, Step) and self._joined:
+            is_last = event.step + 1 == self._joined.steps
+            if is_last or time.monotonic() >= self._next_line_at:
+                self._next_line_at = time.monotonic() + PROGRESS_SECONDS
+                event = structs.replace(event, message=self._describe(event, self._joined))
+        self.listener(event)
+
+    def _describe(self, step: Step, job: Joined) -> str:
+        local_steps = job.local_steps
+        loss = "-" if step.loss is None else f"{step.loss:.4f}"
+        return (
+            f"step {(step.step + 1) * local_steps} of {job.steps * local_steps}, loss {loss}, "
+            f"local batch {round(step.share / local_steps)} of {step.samples // local_steps}, "
+            f"peers {step.peers}, {step.samples_per_s:.1f} samples/s, "
+            f"earned (pending) {self.currency.format(step.credited * job.rate_wei)}"
+        )
+
+
+def _warn_if_unfunded(session: Session, client: ChainClient, planned_stake: int) -> None:
+    """Say at once what would keep this trainer out of every job. It keeps running, since funds may be on their way."""
+    if not client.rpc.balance_of(client.address):
+        remedy = funding_remedy(client.deployment.chain_id, client.address, "ether")
+        session.note(f"warning: this wallet has no ether for gas, so it cannot join a job; {remedy}")
+    stake = max(planned_stake, client.stakes.stake_of(Role.TRAINER, client.address))
+    if stake < client.training.min_trainer_stake():
+        usual = client.currency.format(usual_stake(client), "exact")
+        remedy = f"restart with --stake {terminal.quote(usual)}"
+        session.note(f"warning: this wallet has too little stake to join a job; {remedy}")
+
+
+def _require_one_process() -> None:
+    """Raise InvalidOptionError under a launcher such as torchrun, whose ranks would all train with one wallet."""
+    ranks = os.environ.get("WORLD_SIZE", "1")
+    if ranks != "1":
+        raise InvalidOptionError(
+            f"stake-and-train was started as one of several processes (WORLD_SIZE={ranks})",
+            expected="one process per wallet",
+            remedy="without torchrun, start one trainer per GPU, each with its own --wallet and --device opencl:N",
+        )

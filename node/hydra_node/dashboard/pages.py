@@ -1,0 +1,133 @@
+"""The JSON of the dashboard's pages. Amounts end in `_wei`, and are strings: JavaScript would round them."""
+
+from typing import Any
+
+from hydra_node.chain.bindings.events import Committed
+from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
+from hydra_node.client.submissions import submission_status
+from hydra_node.client.volunteer import VolunteerStatus
+from hydra_node.daemon.activity import Activity
+from hydra_node.daemon.earnings import Earning, earnings_of
+from hydra_node.dashboard import training
+from hydra_node.dashboard.view import ChainView
+from hydra_node.errors import printable
+from hydra_node.protocol.campaigns.coverage import campaign_coverage
+from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.scores import Scores
+
+MAX_JOBS = 50
+MAX_CAMPAIGNS = 20
+MAX_SUBMISSIONS = 200
+MAX_GROUPS = 100
+
+
+def overview(view: ChainView) -> dict[str, Any]:
+    """Return the latest jobs and campaigns, newest first, and also older jobs that local wallets sponsor."""
+    jobs = sorted(view.projection.trainings, reverse=True)
+    own = [number for number in jobs[MAX_JOBS:] if view.projection.jobs[number].sponsor in view.wallets]
+    campaigns = sorted(view.projection.campaigns, reverse=True)[:MAX_CAMPAIGNS]
+    return {
+        "jobs": [_status(view, number) | training.row(view, number) for number in jobs[:MAX_JOBS] + own[:MAX_JOBS]],
+        "campaigns": [_status(view, number) | _campaign_row(view, number) for number in campaigns],
+    }
+
+
+def job_page(view: ChainView, number: int) -> dict[str, Any] | None:
+    """Return the page of a training job or a campaign, or None if there is no such job."""
+    if number in view.projection.trainings:
+        return _status(view, number) | training.details(view, number)
+    if number in view.projection.campaigns:
+        return _status(view, number) | _campaign_row(view, number) | _campaign_details(view, number)
+    return None
+
+
+def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
+    """Return what this machine's trainers are doing, and what its wallets have earned by training."""
+    earnings = earnings_of(view.history, view.wallets, status.trainers)
+    # The history may have grown since the view was made.
+    shown = [each for each in earnings[:MAX_JOBS] if each.job in view.projection.jobs]
+    return {
+        "paused": status.paused,
+        "starts_at_login": status.starts_at_login,
+        "trainers": [_trainer(each) for each in status.trainers],
+        "paid_wei": str(sum(each.paid_wei for each in earnings)),
+        "pending_wei": str(sum(each.pending_wei for each in earnings)),
+        "job_count": len(earnings),
+        "jobs": [_status(view, each.job) | _earning(each) for each in shown],
+    }
+
+
+def _trainer(activity: Activity) -> dict[str, Any]:
+    return {
+        "wallet": activity.wallet,
+        "state": activity.state,
+        "detail": activity.detail,
+        "limits": activity.limits and activity.limits.describe(),
+        "disk_limit": activity.disk_limit,
+        "messages": activity.messages,
+    }
+
+
+def _earning(earning: Earning) -> dict[str, Any]:
+    return {"wallet": earning.wallet, "paid_wei": str(earning.paid_wei), "pending_wei": str(earning.pending_wei)}
+
+
+def _status(view: ChainView, number: int) -> dict[str, Any]:
+    job = view.projection.jobs[number]
+    phase = phase_of(view.projection, view.now, number)
+    return {
+        "number": number,
+        "kind": job.kind.name.lower(),
+        "phase": phase.label,
+        "until": phase.until,
+        "sponsor": {"name": view.name(job.sponsor), "account": job.sponsor},
+        "reward_wei": str(job.reward),
+        "ended": printable(end_reason(view.history, number)[:300]) if job.ended_at else "",
+        "ended_at": job.ended_at,
+        "work_end": job.work_end,
+    }
+
+
+def _policy(view: ChainView, number: int) -> CampaignPolicy | None:
+    return view.load(download_policy, *policy_source(view.history, number)).value
+
+
+def _campaign_row(view: ChainView, number: int) -> dict[str, Any]:
+    policy = _policy(view, number)
+    return {"title": policy and policy.title, "count": len(_submission_ids(view, number))}
+
+
+def _campaign_details(view: ChainView, number: int) -> dict[str, Any]:
+    policy = _policy(view, number)
+    job = view.projection.jobs[number]
+    result = view.projection.rewards.get(number)
+    scores: Scores | None = view.load(download_scores, result.evidence_cid).value if result else None
+    counts = scores.groups if scores else ()
+    groups = campaign_coverage(policy, counts) if policy else []
+    rows = {key: _submission(view, key) for key in _submission_ids(view, number)[:MAX_SUBMISSIONS]}
+    if scores:
+        for entry in scores.submissions:
+            verdict = {"accepted": len(entry.accepted), "reward_wei": str(entry.amount), "why": scores.explain(entry)}
+            rows.get(entry.id, {}).update(verdict)
+    return {
+        "can_review": bool(result and job.ended_at) and job.sponsor in view.wallets,
+        "awarded_wei": str(result.total if result else 0),
+        "groups": [group._asdict() for group in groups[:MAX_GROUPS]],
+        "submissions": list(rows.values()),
+    }
+
+
+def _submission_ids(view: ChainView, number: int) -> list[int]:
+    keys = (event.submission_id for event in view.history.find(Committed, job_id=number))
+    return [key for key in keys if key in view.projection.submissions]  # the history may be ahead of the view
+
+
+def _submission(view: ChainView, key: int) -> dict[str, Any]:
+    submission = view.projection.submissions[key]
+    return {
+        "contributor": view.name(submission.contributor),
+        "account": submission.contributor,
+        "state": submission_status(view.projection, key, view.now),
+        "items": submission.item_count,
+    }

@@ -1,0 +1,137 @@
+"""The routes through which a sponsor reviews a campaign. They read sealed data, so a login is not enough.
+
+A browser sends the session's cookie to every port of this machine, including another user's server, and the login URL
+appears in the list of processes when a browser is opened. So these routes also need a key, which is only printed. The
+page keeps it in the storage of its own origin, and sends it in a header, which other sites cannot do.
+"""
+
+import asyncio
+import hmac
+from collections.abc import Callable, Container
+from dataclasses import asdict, dataclass, field
+from enum import StrEnum, auto
+from typing import Annotated, Any
+
+import msgspec
+from aiohttp import web
+
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.campaigns.review import display
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger, Screen
+from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, unscreened
+from hydra_node.roles.sponsor.campaigns.review.submissions import (
+    PAGE_ITEMS,
+    ItemState,
+    Review,
+    ReviewedItem,
+    ReviewedSubmission,
+)
+
+KEY_HEADER = "X-Review-Key"
+
+
+class _Action(StrEnum):
+    DROP = auto()
+    RESTORE = auto()
+    INVITE = auto()
+    UNINVITE = auto()
+
+
+class _Change(msgspec.Struct, forbid_unknown_fields=True):
+    action: _Action
+    submission: int
+    items: list[int] | None = None
+
+
+class _Selection(msgspec.Struct, forbid_unknown_fields=True):
+    submission: int | None = None
+    state: ItemState | None = None
+    start: Annotated[int, msgspec.Meta(ge=0)] = 0
+
+
+@dataclass(frozen=True)
+class ReviewDesk:
+    """Serves the campaigns whose sponsor is among the local `wallets`. Without a `key`, it refuses everybody."""
+
+    ledger: Ledger
+    wallets: Callable[[], Container[str]]
+    key: str = field(repr=False)
+
+    def routes(self) -> list[web.RouteDef]:
+        path = "/jobs/{job:[0-9]{1,18}}/review"
+        return [web.get(path, self._show), web.post(path, self._change)]
+
+    async def _show(self, request: web.Request) -> web.StreamResponse:
+        delivery = await asyncio.to_thread(self._authorize, request)
+        try:
+            selection = msgspec.convert(dict(request.query), _Selection, strict=False)
+        except msgspec.ValidationError as error:
+            raise HydraError(f"invalid selection: {error}") from None
+        page = await asyncio.to_thread(self._page, delivery, selection)
+        return web.Response(body=msgspec.json.encode(page), content_type="application/json")
+
+    async def _change(self, request: web.Request) -> web.StreamResponse:
+        review = Review(await asyncio.to_thread(self._authorize, request), self.ledger)
+        try:
+            change = msgspec.json.decode(await request.read(), type=_Change)
+        except (msgspec.DecodeError, RecursionError) as error:
+            raise HydraError(f"invalid decision: {error}") from None
+        await asyncio.to_thread(_apply, review, change)
+        return web.json_response({})
+
+    def _authorize(self, request: web.Request) -> Delivery:
+        if not self.key:
+            raise web.HTTPForbidden(text="A dashboard with a password can be shared, so it offers no review.")
+        given = request.headers.get(KEY_HEADER, "")
+        if not (given.isascii() and hmac.compare_digest(given, self.key)):
+            raise web.HTTPForbidden(
+                text="To review data, open the link for sponsors that hydra-node dashboard printed."
+            )
+        campaign = int(request.match_info["job"])
+        delivery = self.ledger.delivery(campaign)
+        if delivery is None:
+            raise web.HTTPNotFound(text=f"To fetch the data first, run: hydra-node campaign review {campaign}")
+        if delivery.sponsor not in self.wallets():
+            raise web.HTTPForbidden(text="Only a campaign's sponsor can review it.")
+        return delivery
+
+    def _page(self, delivery: Delivery, selection: _Selection) -> dict[str, Any]:
+        review = Review(delivery, self.ledger)
+        items = []
+        if selection.submission is not None:
+            items = review.items(selection.submission, state=selection.state, start=selection.start)
+        return {
+            "submissions": [_submission(each) for each in review.submissions()],
+            "items": [_item(each) for each in items],
+            "page_size": PAGE_ITEMS,
+            "unmoderated": len(unscreened(delivery, self.ledger, Screen.MODERATION)),
+            "limits": LIMITS if delivery.has_texts else "only texts are checked for hate speech and threats",
+        }
+
+
+def _apply(review: Review, change: _Change) -> None:
+    match change.action:
+        case _Action.DROP:
+            review.drop(change.submission, change.items)
+        case _Action.RESTORE:
+            review.restore(change.submission, change.items)
+        case _Action.INVITE:
+            review.invite(change.submission)
+        case _Action.UNINVITE:
+            review.uninvite(change.submission)
+
+
+def _submission(submission: ReviewedSubmission) -> dict[str, Any]:
+    return asdict(submission) | {"paid_wei": str(submission.paid_wei), "reasons": display.visible(submission.reasons)}
+
+
+def _item(item: ReviewedItem) -> dict[str, Any]:
+    return {
+        "index": item.index,
+        "state": item.state,
+        "reason": display.visible(item.reason),
+        "flags": item.flags,
+        "is_sensitive": display.is_sensitive(item),
+        "cells": list(display.cells(item.row or {})),
+    }

@@ -1,0 +1,205 @@
+"""A training job's row in the overview, and its progress, curves, configuration and audits.
+
+Pages count steps as users do. With local steps, each step on chain stands for `inner_steps` of them.
+"""
+
+import math
+from itertools import pairwise
+from typing import Any
+
+from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.structs import Result
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, parse_published
+from hydra_node.dashboard import outcome
+from hydra_node.dashboard.timeline import SegmentSummary, sample_segments, timeline
+from hydra_node.dashboard.view import ChainView
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
+from hydra_node.protocol.curves import SCALE, extend
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.registration import enrollment
+from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.web.cache import Loaded
+
+MAX_TRAINERS = 200
+MAX_FALSE_STEPS = 20
+MAX_SPEC_BYTES = 1 << 20
+PAGE_SEGMENTS, ROW_SEGMENTS = 32, 4
+"""Bound the segments that are read for a job's page, and for its row in the overview."""
+ROW_POINTS = 40
+_PACE_SEGMENTS = 10  # from which the end of training is extrapolated
+_NO_RESULT = SettlementDocument([])
+
+
+def row(view: ChainView, number: int) -> dict[str, Any]:
+    """Return a job's title, progress, spend and a coarse version of its curves."""
+    spec = _spec(view, number)
+    head = head_of(view.history, number)
+    loaded = _final_document(view, number)
+    final = loaded.value or _NO_RESULT
+    unsettled = [each for each in head.certifications if each.first_step >= final.steps]
+    if not loaded.value and not loaded.error:
+        unsettled = []  # until the result has arrived, it is unknown which segments are needed
+    sampled = sample_segments(view, unsettled, ROW_SEGMENTS)
+    curves = _curves(view, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
+    thinned = {name: _thinned(points) for name, points in curves.items()}
+    return _headline(view, number, spec, head) | {"curves": thinned, "validation_samples": _validated(view, final)}
+
+
+def details(view: ChainView, number: int) -> dict[str, Any]:
+    """Return the sections of a training job's page."""
+    terms = view.projection.trainings[number]
+    spec = _spec(view, number)
+    inner_steps = _inner_steps(spec)
+    loaded = _final_document(view, number)
+    final = audited = loaded.value or _NO_RESULT
+    current = view.projection.rounds.get(number)
+    if current and current.appeal_end:
+        proposed = view.history.find(events.ResultProposed, job_id=number)[-1].result
+        audited = _document(view, number, proposed).value or final
+    head = head_of(view.history, number)
+    sampled = sample_segments(view, head.certifications, PAGE_SEGMENTS)
+    return {
+        **_headline(view, number, spec, head),
+        "curves": _curves(view, final, sampled, terms.steps, inner_steps),
+        "timeline": timeline(view, number, sampled, inner_steps),
+        "segments": {"read": len(sampled), "certified": len(head.certifications)},
+        "audits": {
+            "final": audited is final,
+            "error": loaded.error,
+            "settled": min(max(0, final.steps), terms.steps) * inner_steps,
+            "false_steps": [step * inner_steps for step in audited.false_steps[-MAX_FALSE_STEPS:]],
+            "trainers": _trainers(view, number, head, audited),
+        },
+        "model": final.model[:128],
+        "validation_samples": _validated(view, final),
+        "outcome": outcome.describe(view.outcome_of(final.model)),
+        "configuration": {
+            "rate_wei": str(terms.rate_per_sample),
+            "stake_wei": str(terms.stake),
+            # A seed exceeds JavaScript's integers.
+            "spec": spec and spec.to_dict() | {"seed": str(spec.seed)},
+        },
+    }
+
+
+def _headline(view: ChainView, number: int, spec: TrainingSpec | None, head: Head) -> dict[str, Any]:
+    return {
+        "title": spec and job_title(spec),
+        "description": spec and describe_model(spec),
+        "progress": _progress(view, number, head, _inner_steps(spec)),
+        "spent_wei": str(_spent(view, number, spec, head)),
+    }
+
+
+def _spent(view: ChainView, number: int, spec: TrainingSpec | None, head: Head) -> int:
+    """Return a job's pay and fees in wei. Until it ends, every certified step counts as a full batch."""
+    job = view.projection.jobs[number]
+    if job.ended_at:
+        return job.reward - view.history.find(events.JobEnded, job_id=number)[0].refund
+    if not head.step:
+        return 0
+    result = view.projection.rewards.get(number)
+    pay = result.total if result else 0
+    if spec:
+        pay = head.step * spec.global_batch * view.projection.trainings[number].rate_per_sample
+    return min(job.reward, pay + job.validator_fee)
+
+
+def _inner_steps(spec: TrainingSpec | None) -> int:
+    return spec.inner_steps if spec else 1
+
+
+def _spec(view: ChainView, number: int) -> TrainingSpec | None:
+    terms = opening(view.history, number).terms
+    return view.load(_read_spec, terms.spec_cid, terms.spec_hash).value
+
+
+def _read_spec(ipfs: IpfsClient, cid: str, digest: bytes) -> TrainingSpec:
+    return parse_published(ipfs.cat(Cid.parse(cid), MAX_SPEC_BYTES, timeout=FETCH_TIMEOUT), digest)
+
+
+def _final_document(view: ChainView, number: int) -> Loaded[SettlementDocument]:
+    result = view.projection.rewards.get(number)
+    return _document(view, number, result) if result else Loaded(_NO_RESULT)
+
+
+def _document(view: ChainView, number: int, result: Result) -> Loaded[SettlementDocument]:
+    # A result is not hashable, so it cannot be part of a cache key.
+    return view.load(_read_document, number, result.root, result.total, result.evidence_cid)
+
+
+def _read_document(ipfs: IpfsClient, number: int, root: bytes, total: int, cid: str) -> SettlementDocument:
+    return settlements.fetch(ipfs, number, Result(root, total, False, [], cid), FETCH_TIMEOUT)
+
+
+def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dict[str, Any]:
+    """Count the certified steps, and extrapolate the end of training from the latest moves of the committee."""
+    job = view.projection.jobs[number]
+    terms = view.projection.trainings[number]
+    progress = {"steps": terms.steps * inner_steps, "certified": head.step * inner_steps}
+    starts = [(0, each.timestamp) for each in view.history.find(events.Restarted, job_id=number, number=1)]
+    certified = view.history.find(events.Certified, job_id=number)
+    marks = [*starts, *((each.certificate.step, each.timestamp) for each in certified)][-_PACE_SEGMENTS:]
+    is_training = bool(marks) and head.step < terms.steps and not job.ended_at and view.now < job.work_end
+    end_at = stalled_at = None
+    if is_training:
+        (first, start), (last, latest) = marks[0], marks[-1]
+        longest_gap = max((later - earlier for (_, earlier), (_, later) in pairwise(marks)), default=0)
+        if view.now > latest + 2 * max(longest_gap, clock_of(view.chain_id).min_stall_seconds):
+            stalled_at = latest
+        elif last > first:
+            end_at = min(job.work_end, latest + (latest - start) * (terms.steps - last) // (last - first))
+    return progress | {"end_at": end_at, "stalled_at": stalled_at}
+
+
+def _curves(
+    view: ChainView, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
+) -> dict[str, list[tuple[int, float]]]:
+    """Return the training loss and the held-out metrics of a measured model, as pairs of a step and a value."""
+    later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
+    curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
+    measured = view.evaluation_of(final.model)
+    step_of = {"before": 0, "after": final.steps * inner_steps}
+    for name in ("loss", "accuracy"):
+        points = [(step_of[stage], values.get(name, math.nan)) for stage, values in measured.items()]
+        curves[f"validation_{name}"] = [(step, value) for step, value in points if math.isfinite(value)]
+    return curves
+
+
+def _validated(view: ChainView, final: SettlementDocument) -> int:
+    """Return on how many samples the held-out metrics were measured."""
+    return int(view.evaluation_of(final.model).get("after", {}).get("samples", 0))
+
+
+def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:
+    stride = max(1, math.ceil(len(points) / ROW_POINTS))
+    return points[:-1:stride] + points[-1:]
+
+
+def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocument) -> list[dict[str, Any]]:
+    history = view.history
+    rewards = document.rewards()
+    banned = {event.trainer: event.slashed for event in history.find(events.TrainerBanned, job_id=number)}
+    joined = enrollment(history, number, view.chain_id, view.training_registry).joined_in
+    expelled = head.expelled
+    statements = {each.account: each for each in document.trainers}
+    trainers = []
+    for account in sorted(joined, key=lambda each: each.lower() not in statements)[:MAX_TRAINERS]:
+        statement = statements.get(account.lower(), settlements.TrainerStatement(account))
+        trainers.append(
+            {
+                "name": view.name(account),
+                "account": account,
+                "samples": statement.samples,
+                "expelled": account in expelled,
+                "offence": statement.offence[:300],
+                "earned_wei": str(rewards.get(account.lower(), 0)),
+                "slashed_wei": str(banned[account]) if account in banned else None,
+            }
+        )
+    return trainers

@@ -1,0 +1,457 @@
+"""Compute a gradient with the help of browsers, without ever waiting for one (decision 0135).
+
+The training thread computes micro-batches one after another: first those drawn for a check, then the unassigned ones,
+and then whatever browsers have not delivered yet. It computes none twice, so browsers cannot lengthen a step. Meanwhile
+the server's thread takes in results and hands out further work, as `schedule` decides.
+"""
+
+import itertools
+import logging
+import random
+import sqlite3
+import threading
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple
+
+from hydra_node.compute.data.samples import Samples
+from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.model import Gradient, Model, add_gradients
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.gateway.compute import schedule
+from hydra_node.gateway.compute.schedule import WINDOW, Pace
+from hydra_node.gateway.pay.bonds import WageTerms, check_probability
+from hydra_node.gateway.pay.ledger import Ledger, Unchecked, Visitor, Work
+from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
+from hydra_node.gateway.protocol import Answer, Assignment, result_digest
+
+# Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
+MAX_WAVE_BYTES = 1 << 29
+MAX_WAVE = 256
+USUAL_CHECK_RATE = 0.05
+TRIAL_PAUSE_SECONDS = 2.0  # before a device without work is measured again; it doubles each time
+MAX_TRIAL_PAUSE_SECONDS = 600.0
+LEDGER_RETRY_SECONDS = 60.0
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ComputeOptions:
+    """A gateway's terms.
+
+    Attributes:
+        commission: Its share of the pay for its browsers' samples, in basis points.
+        check_rate: The fraction of the results that it recomputes even for a full bond.
+        newcomer_share: The fraction of its own computation that may go into further checks, for smaller bonds.
+    """
+
+    commission: int = 1000
+    check_rate: float = USUAL_CHECK_RATE
+    newcomer_share: float = 0.2
+
+
+class Idleness(StrEnum):
+    """Why a browser had no work in the latest gradient, as its page shows it."""
+
+    NONE = ""
+    TOO_SLOW = "This job's steps end before this device could deliver. It is measured again from time to time."
+    NOT_ITS_TURN = "Devices without a full bond take turns. With an invitation, this one would work in every step."
+    NOT_ADMITTED = "This job takes no more new devices from here. Ask the gateway's operator for an invitation."
+    NO_LEDGER = "The gateway cannot record work at the moment."
+
+
+class _Sent(NamedTuple):
+    """An unanswered assignment, with the times at which it was sent and is `due`."""
+
+    number: int
+    size: int
+    at: float
+    due: float
+    had_parameters: bool
+    is_trial: bool
+
+
+@dataclass(eq=False)
+class Browser:
+    """A connection. Only the pool changes it.
+
+    Attributes:
+        visitor: Whose it is.
+        send: Sends an assignment. Must not block.
+        reject: Ends the connection with a reason. Must not block.
+        pace: None until it has answered a trial.
+        held: Its unanswered assignments, oldest first.
+        delivered: Its timely results in the latest gradient.
+        is_useful: Whether it had any in the latest complete one. It then keeps its place at a full gateway.
+    """
+
+    visitor: Visitor
+    send: Callable[[Assignment], object]
+    reject: Callable[[str], object]
+    pace: Pace | None = None
+    held: deque[_Sent] = field(default_factory=deque)
+    delivered: int = 0
+    is_useful: bool = False
+    idleness: Idleness = Idleness.NONE
+    answered_at: float = 0.0
+    trial_pause: float = 0.0
+
+
+@dataclass(eq=False)
+class _Task:
+    """A micro-batch, with the `answer` of the `browser` that it was given to, and the gateway's `own` result."""
+
+    batch: MicroBatch
+    size: int
+    browser: Browser | None = None
+    due: float = 0.0
+    answer: Answer | None = None
+    own: Gradient | None = None
+
+
+@dataclass
+class _Standing:
+    """How a browser is treated in one wave."""
+
+    check_probability: float
+    extra_checks: float
+    quota: float
+    has_parameters: bool = False
+    has_work: bool = False
+
+
+@dataclass
+class _Wave:
+    """Micro-batches in progress.
+
+    Attributes:
+        tasks: All of them, in the job's order.
+        unassigned: From the largest, which best repays a browser's upload, to the smallest.
+        outstanding: Those that browsers have yet to answer, by the number of the assignment.
+        drawn: Those whose answer the gateway has yet to check.
+        busy_until: When the gateway should finish the one that it is computing.
+    """
+
+    parameters: Vector
+    tasks: list[_Task]
+    unassigned: list[_Task]
+    standings: dict[Browser, _Standing] = field(default_factory=dict)
+    outstanding: dict[int, _Task] = field(default_factory=dict)
+    drawn: list[_Task] = field(default_factory=list)
+    busy_until: float = 0.0
+
+
+class BrowserPool:
+    """The browsers of one job. `gradient` runs in the training thread; the other methods do not block.
+
+    Args:
+        ledger: Knows the bonds, and records the work.
+        job_id: A job that is open in the ledger.
+        terms: Its terms.
+        options: How much to check.
+        draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
+        clock: Returns monotonic seconds.
+    """
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        job_id: int,
+        terms: WageTerms,
+        options: ComputeOptions,
+        *,
+        draws: random.Random | None = None,
+        clock: Callable[[], float] = time.perf_counter,
+    ) -> None:
+        self.browsers: dict[str, Browser] = {}  # by key
+        self.terms = terms
+        self._ledger = ledger
+        self._job_id = job_id
+        self._options = options
+        self._random = draws or random.SystemRandom()
+        self._clock = clock
+        self._numbers = itertools.count()
+        self._lock = threading.RLock()
+        self._wave: _Wave | None = None
+        self._own_pace = 0.0  # seconds for an operation
+        self._newcomer_budget = 0.0  # a token bucket, in expected checks
+        self._paused_until = 0.0
+
+    def connect(self, browser: Browser) -> None:
+        """Offer work to a browser from the next gradient on. It replaces an earlier connection with the same key."""
+        with self._lock:
+            self._expel(browser.visitor.signer, "This key is computing in another tab.")
+            self.browsers[browser.visitor.signer] = browser
+
+    def disconnect(self, browser: Browser) -> None:
+        """Forget a browser, and give its unanswered work to others."""
+        with self._lock:
+            if self.browsers.get(browser.visitor.signer) is browser:
+                del self.browsers[browser.visitor.signer]
+            wave = self._wave
+            if wave is not None and browser in wave.standings:
+                del wave.standings[browser]
+                numbers = [sent.number for sent in browser.held if sent.number in wave.outstanding]
+                wave.unassigned[:0] = [wave.outstanding.pop(number) for number in numbers]
+
+    def deliver(self, browser: Browser, answer: Answer) -> None:
+        """Take the authenticated answer to a browser's oldest assignment. One that is no longer needed is unpaid."""
+        with self._lock:
+            sent = browser.held.popleft()
+            _measure(browser, sent, answer.seconds, self._clock())
+            wave = self._wave
+            if wave is None or browser not in wave.standings:
+                return
+            task = wave.outstanding.pop(sent.number, None)
+            if task is not None:
+                task.answer = answer
+                browser.delivered += 1
+                browser.trial_pause = 0.0
+                # Drawn only now, so that nothing that the browser saw before it answered depends on the draw.
+                if self._random.random() < wave.standings[browser].check_probability:
+                    wave.drawn.append(task)
+            self._hand_out(wave)
+
+    def gradient(self, step: int, model: Model, samples: Samples) -> Gradient:
+        """Return `model.gradient(samples)`, to the bit unless a browser's lie escapes the checks."""
+        return add_gradients(model.size, self._terms(step, model, samples))
+
+    # The training thread
+
+    def _terms(self, step: int, model: Model, samples: Samples) -> Iterator[Gradient]:
+        """Yield the gradient of each micro-batch, in the job's order."""
+        program = model.program
+        parameters = model.vector()
+        length = min(MAX_WAVE, max(1, MAX_WAVE_BYTES // parameters.nbytes))
+        batches = iter(program.micro_batches(samples))
+        while some := list(itertools.islice(batches, length)):
+            tasks = [_Task(batch, max(1, program.gradient_operations(batch.bucket))) for batch in some]
+            wave = _Wave(parameters, tasks, sorted(tasks, key=lambda task: -task.size))
+            try:
+                self._run(wave, model)
+                self._ledger.record(self._job_id, step, _work_in(wave))
+            except sqlite3.Error as error:
+                # A result without a record could not be traced, so none is used.
+                self._pause(error)
+                for task in tasks:
+                    task.answer = None
+            for task in tasks:
+                if task.answer is not None:
+                    yield task.answer.gradient
+                else:
+                    yield task.own or model.micro_gradient(task.batch)
+
+    def _pause(self, error: sqlite3.Error) -> None:
+        """Give out no work for a while, since it could not be paid. Browsers stay connected."""
+        if self._clock() >= self._paused_until:
+            _log.warning("cannot write the browsers' ledger (%s), so they get no work for now", error)
+        self._paused_until = self._clock() + LEDGER_RETRY_SECONDS
+        for browser in list(self.browsers.values()):
+            browser.idleness = Idleness.NO_LEDGER
+
+    def _run(self, wave: _Wave, model: Model) -> None:
+        try:
+            self._begin(wave)
+            while (task := self._next_task(wave)) is not None:
+                started = self._clock()
+                own = model.micro_gradient(task.batch)
+                self._own_pace = schedule.smoothed(self._own_pace, (self._clock() - started) / task.size)
+                self._judge(wave, task, own)
+        finally:
+            self._end(wave)
+
+    def _begin(self, wave: _Wave) -> None:
+        """Fix each browser's standing, and send the first assignments."""
+        with self._lock:
+            connected = list(self.browsers.values())
+        if not connected or self._clock() < self._paused_until:
+            return
+        backing = self._ledger.pledge(self._job_id, [each.visitor for each in connected])
+        self._random.shuffle(connected)
+        samples = max(task.batch.samples for task in wave.tasks)
+        # Under a higher floor, a stranger would look like a full bond and escape the newcomers' budget.
+        floor = min(self._options.check_rate, USUAL_CHECK_RATE)
+        with_full_bond = check_probability(self.terms, self.terms.liability, samples, floor)
+
+        with self._lock:
+            for browser in connected:
+                signer = browser.visitor.signer
+                probability = check_probability(self.terms, backing.get(signer, 0), samples, floor)
+                extra_checks = max(0.0, probability - with_full_bond)
+                probability = max(probability, self._options.check_rate)
+                if signer not in backing or (extra_checks and not self._options.newcomer_share):
+                    browser.idleness = Idleness.NOT_ADMITTED
+                elif self.browsers.get(signer) is browser:
+                    wave.standings[browser] = _Standing(probability, extra_checks, quota=0)
+            self._set_quotas(wave)
+            self._wave = wave
+            self._hand_out(wave)
+            self._send_trials(wave)
+
+    def _set_quotas(self, wave: _Wave) -> None:
+        # Sockets that never answer must not tie up the budget.
+        able = [each for each, standing in wave.standings.items() if each.pace or not standing.extra_checks]
+        extra_checks = [wave.standings[each].extra_checks for each in able]
+        wanted = [each.delivered + WINDOW for each in able]
+        for browser, quota in zip(able, schedule.quotas(extra_checks, wanted, self._newcomer_budget), strict=True):
+            wave.standings[browser].quota = quota
+            browser.delivered = 0
+
+    def _send_trials(self, wave: _Wave) -> None:
+        """Measure new devices, and those that seemed too slow. A trial is unpaid, and its result is not used."""
+        now = self._clock()
+        waiting = []
+        for browser, standing in wave.standings.items():
+            is_due = standing.quota > 0 and now >= browser.answered_at + browser.trial_pause
+            if not browser.held and not standing.has_work and (browser.pace is None or is_due):
+                waiting.append(browser)
+        waiting.sort(key=lambda browser: wave.standings[browser].extra_checks)
+        largest = max(wave.tasks, key=lambda task: task.size)
+        for browser in waiting[: len(wave.tasks)]:
+            browser.trial_pause = min(2 * browser.trial_pause or TRIAL_PAUSE_SECONDS, MAX_TRIAL_PAUSE_SECONDS)
+            self._send(wave, browser, largest, seconds=None)
+
+    def _next_task(self, wave: _Wave) -> _Task | None:
+        """Return what the gateway computes next, or None once every micro-batch has a result."""
+        with self._lock:
+            # Checks come first, which leaves the unassigned work to the browsers for as long as possible.
+            if wave.drawn:
+                task = wave.drawn.pop()
+            elif wave.unassigned:
+                task = wave.unassigned.pop()
+            elif wave.outstanding:
+                # The one that is furthest from its due time, before or after, is the least likely to arrive soon.
+                now = self._clock()
+                task = max(wave.outstanding.values(), key=lambda each: abs(each.due - now))
+            else:
+                return None
+            wave.busy_until = self._clock() + self._own_pace * task.size
+            self._hand_out(wave)  # the last plan may count on a browser that has since fallen silent
+            return task
+
+    def _judge(self, wave: _Wave, task: _Task, own: Gradient) -> None:
+        """Complete a task with the gateway's own result, and ban the browser if it has signed another."""
+        with self._lock:
+            task.own = own
+            # While the gateway took over, the browser may have answered or vanished.
+            wave.outstanding = {number: each for number, each in wave.outstanding.items() if each is not task}
+            wave.unassigned = [each for each in wave.unassigned if each is not task]
+            wave.drawn = [each for each in wave.drawn if each is not task]
+        if task.browser is None or task.answer is None or task.answer.digest == result_digest(own):
+            return
+
+        liar = task.browser.visitor.signer
+        _log.info("browser %s returned a false gradient and forfeits its bond", liar)
+        self._ledger.forfeit(self._job_id, [liar])  # at once, since this gradient may never be finished
+        with self._lock:
+            self._expel(liar, "A result of this device was wrong, so its held-back pay is forfeited.")
+            for each in wave.tasks:
+                if each.browser is task.browser and each.answer is not None:
+                    each.answer = None
+                    if each.own is None and each not in wave.drawn:
+                        wave.drawn.append(each)
+
+    def _end(self, wave: _Wave) -> None:
+        with self._lock:
+            self._wave = None
+            # By the gateway's own work and not by the step's, so that newcomers never become its bottleneck.
+            added = self._options.newcomer_share * sum(task.own is not None for task in wave.tasks)
+            self._newcomer_budget = min(self._newcomer_budget + added, 1 + 2 * added)
+            for browser, standing in wave.standings.items():
+                browser.is_useful = browser.delivered > 0
+                if standing.has_work or browser.pace is None:
+                    browser.idleness = Idleness.NONE
+                else:
+                    browser.idleness = Idleness.TOO_SLOW if standing.quota else Idleness.NOT_ITS_TURN
+
+    # Either thread
+
+    def _hand_out(self, wave: _Wave) -> None:
+        """Send every assignment whose result should arrive in time."""
+        now = self._clock()
+        browsers = []
+        candidates = []
+        for browser, standing in wave.standings.items():
+            if browser.pace is not None and standing.quota > 0 and not any(sent.is_trial for sent in browser.held):
+                room = WINDOW - len(browser.held)
+                backlog = _backlog(browser, now)
+                browsers.append(browser)
+                candidates.append(
+                    schedule.Candidate(browser.pace, backlog, standing.has_parameters, room, standing.quota)
+                )
+
+        tasks = list(wave.unassigned)
+        own_backlog = max(0.0, wave.busy_until - now) + self._own_pace * sum(task.size for task in wave.drawn)
+        for choice in schedule.plan([task.size for task in tasks], candidates, self._own_pace, own_backlog):
+            task = tasks[choice.batch]
+            task.browser = browsers[choice.candidate]
+            task.due = now + choice.finish
+            standing = wave.standings[task.browser]
+            standing.quota -= 1
+            standing.has_work = True
+            self._newcomer_budget -= standing.extra_checks
+            wave.unassigned.remove(task)
+            wave.outstanding[self._send(wave, task.browser, task, choice.finish)] = task
+
+    def _send(self, wave: _Wave, browser: Browser, task: _Task, seconds: float | None) -> int:
+        """Send an assignment that should take `seconds`, or else a trial, and return its number."""
+        standing = wave.standings[browser]
+        number = next(self._numbers)
+        now = self._clock()
+        is_trial = seconds is None
+        browser.held.append(_Sent(number, task.size, now, now + (seconds or 0.0), standing.has_parameters, is_trial))
+        parameters = None if standing.has_parameters else wave.parameters
+        standing.has_parameters = True
+        browser.send(Assignment(number, task.batch, parameters, seconds))
+        return number
+
+    def _expel(self, signer: str, reason: str) -> None:
+        with self._lock:
+            browser = self.browsers.get(signer)
+            if browser is not None:
+                self.disconnect(browser)
+                browser.reject(reason)
+
+
+def _measure(browser: Browser, sent: _Sent, claimed_seconds: float, now: float) -> None:
+    """Update a browser's pace. Its own claim only divides the measured time between its processor and its link."""
+    elapsed = now - sent.at
+    computing = min(claimed_seconds, elapsed)
+    if browser.pace is None or sent.is_trial:
+        browser.pace = Pace.of_trial(sent.size, computing, elapsed)
+    elif browser.answered_at <= sent.at:
+        browser.pace = browser.pace.after_idle(sent.size, computing, elapsed, had_parameters=sent.had_parameters)
+    elif sent.had_parameters:
+        browser.pace = browser.pace.after_queue(sent.size, computing, now - browser.answered_at)
+    browser.answered_at = now
+
+
+def _backlog(browser: Browser, now: float) -> float:
+    """Return the seconds until a browser should have answered all that it holds."""
+    if not browser.held:
+        return 0.0
+    overdue = max(0.0, now - browser.held[0].due)
+    # A result that is late is expected to take as long again.
+    return browser.held[-1].due - now + 2 * overdue
+
+
+def _work_in(wave: _Wave) -> Work:
+    """Summarize a complete wave for the ledger."""
+    parameters = parameters_digest(wave.parameters)
+    accepted = Counter[Visitor]()
+    unchecked = []
+    checked = 0
+    for task in wave.tasks:
+        if task.browser is None or task.answer is None:
+            continue
+        visitor = task.browser.visitor
+        accepted[visitor] += task.batch.samples
+        if task.own is None:
+            unchecked.append(Unchecked(visitor.signer, inputs_digest(parameters, task.batch), task.answer.digest))
+        else:
+            checked += task.batch.samples
+    computed = sum(task.batch.samples for task in wave.tasks if task.own is not None)
+    return Work(accepted, unchecked, computed, checked)

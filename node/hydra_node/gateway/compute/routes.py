@@ -1,0 +1,285 @@
+"""The gateway's routes for browsers that compute: the job on offer, its files, and the socket for assignments."""
+
+import asyncio
+import contextlib
+import secrets
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import NoReturn
+
+import msgspec
+from aiohttp import WSCloseCode, WSMsgType, web
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.compute.engine.workload import RemoteGradient
+from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
+from hydra_node.errors import HydraError
+from hydra_node.gateway import protocol
+from hydra_node.gateway.compute import sandboxed
+from hydra_node.gateway.compute.download import MAX_MEMORY_BYTES, Download
+from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
+from hydra_node.gateway.pay.accounts import AccountApi
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger, Visitor
+from hydra_node.p2p.tasks import race
+from hydra_node.p2p.transport.rate_limit import subnet_to_evict
+from hydra_node.protocol.jobs.job import StoredJob
+from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.web.server import client_subnet
+
+MAX_BROWSERS = 256
+MAX_PER_SUBNET = 64
+BUFFER_BYTES = 2 << 30  # for all browsers' assignments and results
+HELLO_SECONDS = 20.0
+HEARTBEAT_SECONDS = 20.0  # proxies close idle sockets, and a page cannot see pings
+MIN_LINK_SPEED = 50_000  # bytes per second, below which a browser is disconnected
+TRIAL_SECONDS = 300.0  # in addition to the transfers
+# A measured device is disconnected after this many times its expected time, plus the time for a lost signal to return.
+DEADLINE_FACTOR = 4
+DEADLINE_SECONDS = 30.0
+WRITE_BYTES = 1 << 16  # of a file at a time, so that a slow client holds little memory
+REJECTED = 4000  # a close code after which the page does not reconnect
+
+
+@dataclass(eq=False)
+class _Connection:
+    """The state of a WebSocket.
+
+    Attributes:
+        outbox: The assignments to send. The pool gives a browser only a few at a time.
+        unanswered: The numbers of those that were sent, each with the timer of its deadline.
+        reason: Why the socket must close.
+    """
+
+    subnet: str
+    browser: Browser | None = None
+    outbox: asyncio.Queue[protocol.Assignment] = field(default_factory=asyncio.Queue)
+    unanswered: deque[tuple[int, asyncio.TimerHandle]] = field(default_factory=deque)
+    reason: asyncio.Future[tuple[int, str]] = field(default_factory=asyncio.Future)
+
+    def close(self, code: int, reason: str) -> None:
+        if not self.reason.done():
+            self.reason.set_result((code, reason))
+
+    async def until_closed(self) -> tuple[int, str]:
+        return await self.reason
+
+
+@dataclass(eq=False)
+class _Offer:
+    job: StoredJob
+    download: Download
+    pool: BrowserPool
+    connections: list[_Connection] = field(default_factory=list)
+
+
+class ComputeService:
+    """Shares a trainer's work with browsers. It is the `remote` of its `TrainerOptions`.
+
+    Args:
+        client: Chain client with the trainer's wallet.
+        ledger: The gateway's books.
+        options: Its terms.
+        keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
+        trains: Whether the gateway takes jobs. If not, it only serves the accounts from earlier ones.
+    """
+
+    def __init__(
+        self,
+        client: ChainClient,
+        ledger: Ledger,
+        options: ComputeOptions,
+        keep_inputs: Callable[[int], object],
+        *,
+        trains: bool = True,
+    ) -> None:
+        self._client = client
+        self._ledger = ledger
+        self._options = options
+        self._keep_inputs = keep_inputs
+        self._trains = trains
+        self._offer: _Offer | None = None
+        self._greeting_turn = asyncio.Lock()  # or a flood would take the threads and the ledger from the trainer
+
+    def routes(self) -> list[web.AbstractRouteDef]:
+        return [
+            web.get("/compute/offer", self._describe),
+            web.get("/compute/files/{name}", self._file, allow_head=False),
+            web.get("/compute/socket/{job:[0-9]{1,18}}", self._socket),
+            *AccountApi(self._client, self._ledger, self._why_idle, trains=self._trains).routes(),
+        ]
+
+    def admit(self, spec: TrainingSpec) -> None:
+        if not spec.browsers:
+            raise HydraError("the job does not admit browsers", remedy="train it with stake-and-train")
+
+    async def prepare(self, sandbox: JobSandbox) -> None:
+        await asyncio.to_thread(sandbox.read, partial(sandboxed.check_fits))
+
+    @contextlib.asynccontextmanager
+    async def serving(self, job: StoredJob, sandbox: JobSandbox) -> AsyncIterator[RemoteGradient]:
+        summary, parts = await asyncio.to_thread(sandbox.convert, partial(sandboxed.prepare_download), MAX_MEMORY_BYTES)
+        download = Download(summary, {name: part.data for name, part in parts.items()})
+        async with self.offering(job, download) as remote:
+            yield remote
+
+    @contextlib.asynccontextmanager
+    async def offering(self, job: StoredJob, download: Download) -> AsyncIterator[RemoteGradient]:
+        """Like `serving`, once the job's files are prepared."""
+        terms = await asyncio.to_thread(self._ledger.open_job, job.job_id, WageTerms.of(job, self._options.commission))
+        await asyncio.to_thread(self._keep_inputs, job.job_id)
+        offer = self._offer = _Offer(job, download, BrowserPool(self._ledger, job.job_id, terms, self._options))
+        try:
+            yield offer.pool.gradient
+        finally:
+            self._offer = None
+            for connection in offer.connections:
+                connection.close(WSCloseCode.GOING_AWAY, "The job has paused or ended.")
+
+    async def _describe(self, _request: web.Request) -> web.StreamResponse:
+        offer = self._offer
+        if offer is None:
+            return web.json_response(None)
+        job = offer.job
+        terms = offer.pool.terms
+        return web.json_response(
+            {
+                "job": job.job_id,
+                "gateway": self._client.address.lower(),
+                "title": job_title(job.spec),
+                "model": describe_model(job.spec),
+                "wei_per_thousand": str(terms.wage(1000)),  # one sample may earn less than a wei
+                "currency": msgspec.to_builtins(self._client.currency),
+                "commission": terms.commission,
+                "summary": msgspec.to_builtins(offer.download.summary),
+            }
+        )
+
+    async def _file(self, request: web.Request) -> web.StreamResponse:
+        name = request.match_info["name"]
+        if self._offer is None or name not in self._offer.download.parts:
+            raise web.HTTPNotFound(text="The gateway no longer offers this model.")
+        part = self._offer.download.parts[name]
+        response = web.StreamResponse(headers={"Content-Type": "application/octet-stream"})
+        response.content_length = len(part)
+        with contextlib.suppress(ConnectionError):
+            await response.prepare(request)
+            for start in range(0, len(part), WRITE_BYTES):
+                await response.write(part[start : start + WRITE_BYTES])
+        return response
+
+    def _why_idle(self, signer: str) -> str:
+        offer = self._offer
+        browser = offer.pool.browsers.get(signer) if offer else None
+        return browser.idleness if browser else ""
+
+    async def _socket(self, request: web.Request) -> web.StreamResponse:
+        offer = self._offer
+        if offer is None or offer.job.job_id != int(request.match_info["job"]):
+            raise web.HTTPNotFound(text="The gateway no longer offers this job.")
+        size = protocol.result_bytes(offer.job.spec.parameters)
+        limit = max(size, protocol.MAX_HELLO_BYTES) + 1
+        socket = web.WebSocketResponse(timeout=1.0, max_msg_size=limit, compress=False)
+        connection = _admit(offer, client_subnet(request), min(MAX_BROWSERS, max(1, BUFFER_BYTES // (4 * size))))
+        try:
+            await socket.prepare(request)
+            try:
+                code, reason = await race(self._serve(offer, connection, socket), connection.until_closed())
+            except protocol.InvalidMessageError as error:
+                code = REJECTED
+                reason = str(error)
+            except (TimeoutError, ConnectionError):
+                code = WSCloseCode.TRY_AGAIN_LATER
+                reason = "The connection is too slow."
+            finally:
+                if connection.browser:
+                    offer.pool.disconnect(connection.browser)
+                for _, deadline in connection.unanswered:
+                    deadline.cancel()
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(socket.close(code=code, message=reason.encode("ascii", "replace")[:120]), 2.0)
+        finally:
+            offer.connections.remove(connection)
+            if request.transport is not None:
+                request.transport.abort()  # a graceful close would keep unsent assignments in memory
+        return socket
+
+    async def _serve(self, offer: _Offer, connection: _Connection, socket: web.WebSocketResponse) -> tuple[int, str]:
+        """Authenticate a browser and exchange assignments for results. Return the close code and reason."""
+        gateway = self._client.address
+        job_id = offer.job.job_id
+        nonce = secrets.token_hex(16)
+        pool = offer.pool
+        await socket.send_str(nonce)
+        async with asyncio.timeout(HELLO_SECONDS):
+            hello = await socket.receive()
+            if hello.type is not WSMsgType.TEXT:
+                raise protocol.InvalidMessageError("expected a greeting")
+        async with self._greeting_turn:
+            visitor = protocol.read_hello(hello.data, gateway, job_id, nonce)._replace(subnet=connection.subnet)
+            if not await asyncio.to_thread(self._ledger.arrive, visitor):
+                return REJECTED, "This key returned a wrong result."
+        browser = connection.browser = _browser(visitor, connection)
+        pool.connect(browser)
+        session = protocol.session(gateway, job_id, nonce, visitor.payout)
+        size = offer.job.spec.parameters
+
+        async def read() -> tuple[int, str]:
+            while (message := await socket.receive()).type is WSMsgType.BINARY:
+                if not connection.unanswered:
+                    raise protocol.InvalidMessageError("the result answers no assignment")
+                number, deadline = connection.unanswered.popleft()
+                deadline.cancel()
+                expected = session, visitor.signer, number, size
+                pool.deliver(browser, await asyncio.to_thread(protocol.read_result, message.data, *expected))
+            return WSCloseCode.OK, ""
+
+        return await race(read(), _write(connection, socket))
+
+
+async def _write(connection: _Connection, socket: web.WebSocketResponse) -> NoReturn:
+    """Send assignments, and heartbeats in between. One that is not answered by its deadline ends the connection."""
+    give_up = partial(connection.close, WSCloseCode.TRY_AGAIN_LATER, "The connection is too slow.")
+    while True:
+        try:
+            async with asyncio.timeout(HEARTBEAT_SECONDS):
+                assignment = await connection.outbox.get()
+        except TimeoutError:
+            await socket.send_str("")
+            continue
+        message = await asyncio.to_thread(protocol.assignment_message, assignment)
+        if assignment.seconds is None:
+            allowed = TRIAL_SECONDS + 2 * len(message) / MIN_LINK_SPEED
+        else:
+            allowed = DEADLINE_SECONDS + DEADLINE_FACTOR * assignment.seconds
+        connection.unanswered.append((assignment.number, asyncio.get_running_loop().call_later(allowed, give_up)))
+        await socket.send_bytes(message)
+
+
+def _browser(visitor: Visitor, connection: _Connection) -> Browser:
+    """Return the handle through which the training thread uses a connection."""
+    call = asyncio.get_running_loop().call_soon_threadsafe
+    return Browser(
+        visitor,
+        send=lambda assignment: call(connection.outbox.put_nowait, assignment),
+        reject=lambda reason: call(connection.close, REJECTED, reason),
+    )
+
+
+def _admit(offer: _Offer, subnet: str, limit: int) -> _Connection:
+    """Add a connection. At the limit, the subnet with the most idle ones loses its oldest."""
+    if sum(each.subnet == subnet for each in offer.connections) >= MAX_PER_SUBNET:
+        raise web.HTTPTooManyRequests(text="Too many devices of this network are computing.")
+    staying = [each for each in offer.connections if not each.reason.done()]
+    if len(staying) >= limit:
+        idle = [each for each in staying if not (each.browser and each.browser.is_useful)]
+        crowded = subnet_to_evict(Counter(each.subnet for each in idle), subnet)
+        if not crowded:
+            raise web.HTTPServiceUnavailable(text="The gateway is full.")
+        evicted = next(each for each in idle if each.subnet == crowded)
+        evicted.close(WSCloseCode.TRY_AGAIN_LATER, "The gateway is full.")
+    connection = _Connection(subnet)
+    offer.connections.append(connection)
+    return connection

@@ -1,0 +1,546 @@
+"""Submissions that the gateway pays for and completes after the contributor has left.
+
+A record is durable before the contributor gets an answer, and never changes. Each next step follows from the chain and
+is idempotent, so a crash loses nothing. The node's duties settle the bonds, as for any payer.
+"""
+
+import asyncio
+import contextlib
+import logging
+import secrets
+import threading
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum, auto
+from functools import partial
+from typing import Any, Self
+
+from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
+from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, Revoked
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import running_jobs
+from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.enums import Kind, State
+from hydra_node.chain.events.base import E
+from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.fees import market_fees
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.chain.wallet.signatures import recover_typed_data_signer
+from hydra_node.datasets import items, sealing
+from hydra_node.errors import HydraError
+from hydra_node.gateway.data import permits
+from hydra_node.gateway.data.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
+from hydra_node.gateway.data.examples import Example, examples_of
+from hydra_node.ipfs.ipld import unixfs
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.schedule import expected_pay_at
+from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.claims import final_result
+from hydra_node.protocol.terms import finality_seconds
+from hydra_node.roles.contributor.admission import commit_authorization, find_admission, redemption_message
+from hydra_node.roles.contributor.submit import (
+    Opening,
+    new_opening,
+    prepare_items,
+)
+from hydra_node.web.cache import DocumentCache
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 1.0
+RETRY_SECONDS = 5.0
+REFUSED_RETRY_SECONDS = 600
+"""Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
+CLOSING_SECONDS = 30
+"""Time before the end of a commit window from which a commitment might be mined too late."""
+MAX_CAMPAIGNS = 20
+MAX_LABELS = 1000
+FEE_DIVISOR = 3
+"""Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
+CONCURRENCY = 32
+COMMIT_GAS = 400_000
+"""A fixed limit, because a contributor with code could make its signature check burn a whole block."""
+SUBMISSION_GAS = 900_000
+"""Approval, commitment, reveal, claim, permit, transfer and the bond's return."""
+
+
+class RelayStage(StrEnum):
+    """How far a relayed submission has come. It normally passes through the first four stages."""
+
+    QUEUED = auto()
+    COMMITTED = auto()
+    REVEALED = auto()
+    SCORED = auto()
+    FAILED = auto()  # it was never committed
+    MISSED = auto()  # it was never revealed
+    REVOKED = auto()
+    UNSCORED = auto()  # the campaign ended without a result
+
+
+@dataclass(frozen=True, slots=True)
+class Relayed(Opening):
+    """A relayed submission. Its `id` is secret. `size` is in bytes; `max_fee` and `gas` are in wei.
+
+    With a `payout` address, `permit` lets the gateway forward the tokens of `account`.
+    """
+
+    id: str
+    campaign: int
+    account: str
+    payout: str
+    subnet: str
+    size: int
+    sealed: int
+    created_at: int
+    invitation: str
+    promised_items: int
+    redemption: bytes
+    max_fee: int = 0
+    gas: int = 0
+    signature: bytes = b""
+    permit: bytes = b""
+
+    @property
+    def lot(self) -> Lot:
+        return Lot(self.commitment, self.item_count, self.invitation, self.promised_items, self.redemption)
+
+
+@dataclass(frozen=True, slots=True)
+class UnsignedUpload:
+    """An upload that awaits the contributor's signature of `authorization`."""
+
+    submission: Relayed
+    payload: bytes
+    keys: sealing.Keys | None
+    authorization: dict[str, Any]
+
+
+@dataclass
+class _Progress:
+    """What this process has done for a submission. After a restart, these steps are harmlessly repeated."""
+
+    error: str = ""
+    published: bool = False
+    paid: bool = False
+    pay_again_at: int = 0
+
+
+class Relayer:
+    """Commits, reveals, serves, claims and forwards for contributors, within a budget.
+
+    Args:
+        host: The node that serves the data and, for sealed campaigns, its keys.
+        client: Client with the paying wallet.
+        budget: Limits on a day's fees plus unreturned bonds, on a day's gas, and on stored data.
+        campaigns: The campaigns to pay for; empty for all.
+        owed: Returns the wei in the wallet that belong to others. May block.
+    """
+
+    def __init__(
+        self,
+        host: Host,
+        client: ChainClient,
+        budget: Cost,
+        campaigns: Collection[int] = (),
+        owed: Callable[[], int] = lambda: 0,
+    ) -> None:
+        self.client = client
+        self._history = client.history
+        self._host = host
+        self._budget = budget
+        self._allowed = campaigns
+        self._owed = owed
+        name = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+        self._store = SecretStore(host.directory / "relayed" / name)
+        self._ring = KeyRing(SecretStore(host.directory / KEYS_FOLDER))
+        self.submissions: dict[str, Relayed] = {}
+        self._policies = DocumentCache(host.ipfs)
+        self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
+        self._references = DocumentCache(host.ipfs)  # apart, because they are large
+        self._admission = threading.Lock()
+        self._progress = defaultdict[str, _Progress](_Progress)
+        self._terms = partial(campaign_terms, client.history)
+        self.now = 0
+        self._finality_seconds = 0
+        self.permit_domain: permits.Domain | None = None
+
+    # State, as of the last poll
+
+    def open_campaigns(self) -> dict[int, CampaignPolicy]:
+        """Return the best-funded campaigns that accept data and whose policies have been fetched."""
+        numbers = [number for number, opened in running_jobs(self._history).items() if opened.kind == Kind.CAMPAIGN]
+        found = {}
+        # Opening burns a share of the reward, so hiding another campaign is not cheap.
+        rewards = {each: lifecycle.job_state(self._history, each).reward for each in numbers if self._is_open(each)}
+        for number in sorted(rewards, key=lambda each: (rewards[each], each), reverse=True)[:MAX_CAMPAIGNS]:
+            policy = self._policies.load(_read_policy, *policy_source(self._history, number)).value
+            if policy:
+                found[number] = policy
+        return found
+
+    def examples(self, policy: CampaignPolicy) -> list[Example]:
+        """Return the items that the page may show for a campaign, once they have been fetched."""
+        return examples_of(self._references, self._host.store, policy)
+
+    def commit_end(self, campaign: int) -> int:
+        """Return the chain time at which a campaign's commit window closes."""
+        return lifecycle.job_state(self._history, campaign).work_end - self._terms(campaign).reveal_seconds
+
+    def pay_seconds(self, campaign: int) -> int | None:
+        """Return the time until a campaign is expected to pay, if that can be told."""
+        pay_at = expected_pay_at(self._history, campaign, self.now, self._finality_seconds)
+        return None if pay_at is None else pay_at - self.now
+
+    def status(self, submission: Relayed) -> dict[str, Any]:
+        """Return a submission's stage and, once it is scored, each item's score or reason and the pay."""
+        stage = self._stage(submission)
+        progress = self._progress[submission.id]
+        status: dict[str, Any] = {
+            "stage": stage,
+            "error": progress.error,
+            "pay_seconds": self.pay_seconds(submission.campaign),
+        }
+        result = self._result(submission.campaign)
+        if stage is RelayStage.SCORED and result:
+            scores, _ = result
+            entry = scores.of(self._number(submission))
+            names = dict(enumerate(scores.reasons))
+            status |= {
+                "fault": entry.fault,
+                "scores": list(entry.buckets),
+                "reasons": [names.get(reason, "") for reason in entry.reasons],
+                "groups": [group._asdict() for group in scores.groups],
+                "amount_wei": str(entry.amount),
+                "currency": asdict(self.client.currency),
+                "paid": progress.paid,
+            }
+        return status
+
+    def _is_open(self, campaign: int) -> bool:
+        job = lifecycle.job_state(self._history, campaign)
+        is_active = job.state == State.ACTIVE and not job.cancelled_at
+        is_allowed = not self._allowed or campaign in self._allowed
+        return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
+
+    def _commit_event(self, each: Relayed) -> Committed | None:
+        # Anyone may send the signed commitment first, or copy it under another name.
+        events = self._history.find(
+            Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
+        )
+        # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
+        return min(events, key=lambda event: event.payer != self.client.address, default=None)
+
+    def _number(self, submission: Relayed) -> int:
+        event = self._commit_event(submission)
+        return event.submission_id if event else 0
+
+    def _events(self, kind: type[E], submission: Relayed) -> list[E]:
+        return self._history.find(kind, job_id=submission.campaign, submission_id=self._number(submission))
+
+    def _stage(self, submission: Relayed) -> RelayStage:
+        job = lifecycle.job_state(self._history, submission.campaign)
+        if not self._number(submission):
+            is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
+            return RelayStage.FAILED if is_late or self._progress[submission.id].error else RelayStage.QUEUED
+        if any(event.timestamp < job.work_end for event in self._events(Revoked, submission)):
+            return RelayStage.REVOKED
+        if not self._events(Revealed, submission):
+            return RelayStage.COMMITTED if self.now < job.work_end else RelayStage.MISSED
+        if final_result(self._history, submission.campaign):
+            return RelayStage.SCORED
+        return RelayStage.UNSCORED if job.ended_at else RelayStage.REVEALED
+
+    def _result(self, campaign: int) -> tuple[Scores, RewardTree | None] | None:
+        result = final_result(self._history, campaign)
+        return self._results.load(_read_result, campaign, result.evidence_cid, result.root).value if result else None
+
+    # Admission. These methods block.
+
+    def draft(
+        self,
+        campaign: int,
+        found: Sequence[items.Item],
+        licence: str,
+        *,
+        account: str,
+        payout: str,
+        subnet: str,
+        redemption: bytes = b"",
+    ) -> UnsignedUpload:
+        """Validate and pack an upload, without storing anything. Raises HydraError with the reason for a refusal.
+
+        With an invitation link, `redemption` is its key's signature for `account`.
+        """
+        policy = self.open_campaigns().get(campaign)
+        if policy is None:
+            raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
+        if payout and self.permit_domain is None:
+            raise RelayRefusedError(
+                f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
+                remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
+            )
+        prepared = prepare_items(policy, found, licence, "the submission")
+        keys = sealing.Keys.new() if policy.sealed else None
+        payload = prepared.encrypt(keys) if keys else prepared.payload
+        opening = new_opening(self.client, campaign, account, prepared.reveal_args(str(unixfs.cid_of(payload))))
+        admission = find_admission(self._history, campaign, account, self._link_key(campaign, account, redemption))
+        lot = admission.lot(opening.commitment, opening.item_count)
+        submission = Relayed(
+            **asdict(opening),
+            id=secrets.token_hex(16),
+            campaign=campaign,
+            account=account,
+            payout=payout,
+            subnet=subnet,
+            size=len(payload),
+            sealed=int(policy.sealed),
+            created_at=self.now,
+            invitation=lot.invitation,
+            promised_items=lot.promised_items,
+            redemption=redemption,
+        )
+        authorization = commit_authorization(self.client, campaign, account, lot)
+        return UnsignedUpload(self._admit(submission), payload, keys, authorization)
+
+    def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
+        """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
+        new = replace(draft.submission, signature=signature, permit=permit, created_at=self.now)
+        if recover_typed_data_signer(draft.authorization, signature) != new.account:
+            raise RelayRefusedError("the signature is not the contributor's", remedy="sign with the connected account")
+        if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
+            raise RelayRefusedError("the permit to forward the pay is not the contributor's")
+        with self._admission:
+            new = self._admit(new)
+            if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
+                raise RelayRefusedError("the signature is out of date", remedy="submit again")
+            # Deleting the submission would later delete the operator's own copy too.
+            is_own = any(each.cid == new.cid for each in self.submissions.values())
+            if not is_own and Cid.parse(new.cid) in self._host.store.pins():
+                raise RelayRefusedError("these items are already published")
+            cid = self._host.ipfs.add(draft.payload)
+            if draft.keys:
+                self._ring.add(KeyRecord(cid, new.campaign, draft.keys, new.items_root))
+            self._store.put(new.id, asdict(new))
+            self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
+
+    def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
+        if not redemption:
+            return ""
+        key = recover_typed_data_signer(redemption_message(self.client, campaign, account), redemption)
+        if key is None:
+            raise RelayRefusedError("the invitation's signature is malformed", remedy="open the link again")
+        return key
+
+    def _permit_message(self, owner: str) -> dict[str, Any]:
+        assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
+        return permits.permit_message(self.permit_domain, owner, self.client.address)
+
+    def _admit(self, new: Relayed) -> Relayed:
+        """Return the submission with its costs, or raise RelayRefusedError."""
+        client = self.client
+        stages = [(each, self._stage(each)) for each in self.submissions.values()]
+        if not self._is_open(new.campaign):
+            raise RelayRefusedError(f"campaign {new.campaign} has closed")
+        for each, stage in stages:
+            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage is not RelayStage.FAILED:
+                raise RelayRefusedError("these items have already been submitted")
+            if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
+                raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
+        queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
+        fee = self._max_fee(new, [each for each in queued if each.campaign == new.campaign])
+        new = replace(new, max_fee=fee, gas=SUBMISSION_GAS * market_fees(client.rpc).limit)
+        admit(self._budget, [self._charge(each) for each, _ in stages], self._charge(new))
+        needs_gas = (RelayStage.QUEUED, RelayStage.COMMITTED, RelayStage.REVEALED)
+        unfinished = [each for each, stage in stages if stage in needs_gas]
+        ether = client.rpc.balance_of(client.address)
+        tokens = client.token.balance_of(client.address) - self._owed()
+        if tokens < self._deposits([*queued, new]) or ether < sum(each.gas for each in (*unfinished, new)):
+            raise RelayRefusedError("the gateway's wallet is short of tokens or ether", remedy="tell its operator")
+        return new
+
+    def _max_fee(self, new: Relayed, ahead: Sequence[Relayed]) -> int:
+        """Return the wei to offer for a submission that follows the queued ones `ahead`, or raise RelayRefusedError."""
+        terms = self._terms(new.campaign)
+        taken = self.client.submissions.intake(new.campaign)
+        counts = [each.item_count for each in ahead]
+        has_room = taken.item_count + sum(counts) + new.item_count <= terms.max_total_items
+        if not has_room or taken.submissions + len(ahead) >= terms.max_submissions:
+            raise RelayRefusedError(f"campaign {new.campaign} is full")
+        invited = new.invitation != ZERO_ADDRESS
+        if invited and any(each.invitation == new.invitation for each in ahead):
+            raise RelayRefusedError("the invitation is being used by another account")
+        fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
+        paid = self._history.find(Committed, job_id=new.campaign, payer=self.client.address)
+        fees = sum(each.fee for each in paid) + sum(each.max_fee for each in ahead) + fee
+        if fees > lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR:
+            raise RelayRefusedError(
+                "this gateway pays no more fees for the campaign", remedy="use another gateway, or the command line"
+            )
+        return fee
+
+    def _deposits(self, submissions: Sequence[Relayed]) -> int:
+        return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
+
+    def _charge(self, each: Relayed) -> Charge:
+        event = self._commit_event(each)
+        settled = self._events(BondSettled, each)
+        recent = self.now < each.created_at + DAY_SECONDS
+        if settled:  # a burned bond is a cost of the day on which it is burned
+            holds_bond = not settled[0].returned and self.now < settled[0].timestamp + DAY_SECONDS
+        else:
+            holds_bond = recent or event is not None
+        bond = self._terms(each.campaign).bond if holds_bond else 0
+        fee = event.fee if event else each.max_fee
+        cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
+        return Charge(each.subnet, each.account, cost, recent)
+
+    # Transactions
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[Self]:
+        """Follow the chain and advance every submission for the duration of the context."""
+        tasks = TaskOwner()
+        try:
+            stored: dict[str, dict[str, Any]] = await asyncio.to_thread(self._store.pending)
+            self.submissions = {key: Relayed(**record) for key, record in stored.items()}
+            self.permit_domain = await asyncio.to_thread(permits.find_domain, self.client)
+            if self.permit_domain is None:
+                log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
+            self._finality_seconds = await asyncio.to_thread(finality_seconds, self.client)
+            await asyncio.to_thread(self._poll)
+            tasks.start(self._run(tasks))
+            yield self
+        finally:
+            await tasks.close()
+            self._policies.close()
+            self._references.close()
+            self._results.close()
+
+    async def _run(self, tasks: TaskOwner) -> None:
+        running = dict[str, asyncio.Task[None]]()
+        slots = asyncio.Semaphore(CONCURRENCY)
+
+        async def attempt(step: Callable[[], None]) -> None:
+            try:
+                async with slots:
+                    await asyncio.to_thread(step)
+            except (HydraError, OSError) as error:
+                log.warning("a relayed submission is delayed: %s", error)
+                await asyncio.sleep(REFUSED_RETRY_SECONDS if isinstance(error, TokenRefusedError) else RETRY_SECONDS)
+
+        while True:
+            await asyncio.sleep(POLL_SECONDS)
+            # Before the poll, so that a step that has just finished is seen on chain and not repeated.
+            running = {name: task for name, task in running.items() if not task.done()}
+            try:
+                due = await asyncio.to_thread(self._poll)
+            except (HydraError, OSError) as error:
+                log.warning("relaying is delayed: %s", error)
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
+
+    def _poll(self) -> dict[str, Callable[[], None]]:
+        """Read the chain and return the steps that are due. Steps of the same name must not overlap."""
+        self._history.refresh()
+        self.now = chain_time(self.client.rpc)
+        due: dict[str, Callable[[], None]] = {}
+        queued = []
+        for each in self.submissions.values():
+            stage = self._stage(each)
+            until = lifecycle.retained_until(self._history, each.campaign)
+            progress = self._progress[each.id]
+            if stage is RelayStage.QUEUED:
+                queued.append(each)
+            elif stage is RelayStage.COMMITTED and self.now >= self.commit_end(each.campaign):
+                due[each.id] = partial(each.reveal, self.client, self._number(each))
+            elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not progress.published:
+                due[each.id] = partial(self._publish, each)
+            elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
+                due[each.id] = partial(self._delete, each)
+            elif stage is RelayStage.SCORED and not progress.paid and self.now >= progress.pay_again_at:
+                result = self._result(each.campaign)
+                if result:
+                    due[each.account] = partial(self._pay, each, result[1])
+        if queued:
+            due["commit"] = partial(self._commit_all, queued)
+        return due
+
+    def _commit_all(self, queued: Sequence[Relayed]) -> None:
+        """Commit under one approval, so that the transactions can share a block."""
+        approval = actions.ensure_allowance(self.client, self.client.submissions.address, self._deposits(queued))
+        with approval, ThreadPoolExecutor(CONCURRENCY, "commit") as pool:
+            list(pool.map(self._commit, queued))
+
+    def _commit(self, each: Relayed) -> None:
+        terms = (each.lot, each.max_fee, self.commit_end(each.campaign), each.signature)
+        call = self.client.submissions.call("commitFor", each.campaign, each.account, *terms, gas=COMMIT_GAS)
+        try:
+            self.client.send(call, key=f"commit-{each.id}")
+        except RevertedError as error:
+            log.warning("campaign %d: failed to commit for %s: %s", each.campaign, each.account, error)
+            self._history.refresh()
+            if not self._number(each):  # otherwise someone else has sent it first
+                self._progress[each.id].error = str(error)
+
+    def _publish(self, each: Relayed) -> None:
+        if not each.sealed:  # not before the reveal, when others could still commit to a copy
+            self._host.store.mark_public(Cid.parse(each.cid))
+        self._progress[each.id].published = True
+
+    def _pay(self, each: Relayed, tree: RewardTree | None) -> None:
+        if tree is not None and tree.reward_of(each.account):
+            try:
+                claim(self.client, tree, each.account)
+                self._forward(each)
+            except RevertedError as error:  # an account is blocked, or the contributor has invalidated its permit
+                log.warning("failed to pay %s: %s", each.account, error)
+                self._progress[each.id].error = str(error)
+                self._progress[each.id].pay_again_at = self.now + REFUSED_RETRY_SECONDS
+                return
+        self._progress[each.id] = _Progress(published=True, paid=True)
+
+    def _forward(self, each: Relayed) -> None:
+        token, spender = self.client.token, self.client.address
+        balance = token.balance_of(each.account) if each.payout else 0
+        if balance:
+            if not token.nonces(each.account):
+                with contextlib.suppress(RevertedError):  # anyone may send it first; the transfer shows if it holds
+                    token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
+            actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
+
+    def _delete(self, each: Relayed) -> None:
+        with self._admission:
+            others = {key: other for key, other in self.submissions.items() if key != each.id}
+            if all(other.cid != each.cid for other in others.values()):
+                self._ring.forget(Cid.parse(each.cid), each.campaign)
+                self._host.store.discard(Cid.parse(each.cid))
+            self._store.delete(each.id)
+            self.submissions = others
+            self._progress.pop(each.id, None)
+
+
+def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
+    """Return a policy, or None if it has too many labels for a page. Raises HydraError if its schema is invalid."""
+    policy = download_policy(ipfs, terms, job)
+    if policy.item_schema.classes > MAX_LABELS:
+        return None
+    items.Schema.of(policy.item_schema)
+    return policy
+
+
+def _read_result(ipfs: IpfsClient, campaign: int, cid: str, root: bytes) -> tuple[Scores, RewardTree | None]:
+    document = ipfs.get_node(Cid.parse(cid), timeout=FETCH_TIMEOUT)
+    return Scores.read(document), None if root == NO_ROOT else RewardTree.from_document(campaign, document, root)

@@ -1,0 +1,209 @@
+"""Follow each of a gateway's jobs on chain: count certified wages, trace accusations, and pay when it has ended."""
+
+import asyncio
+import logging
+import sqlite3
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import NoReturn
+
+from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.events import Accused, JobEnded
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rewards import claim
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.errors import HydraError
+from hydra_node.events import GatewayResult, Listener, Notice, Topic
+from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Ledger, Payment
+from hydra_node.gateway.pay.tracing import trace
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import race
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusation_outcome import convictions
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
+from hydra_node.protocol.jobs.segments import fetch_segment
+from hydra_node.system.terminal import pluralize
+
+POLL_SECONDS = 3.0
+RETRY_SECONDS = 30.0
+REFUSED_RETRY_SECONDS = 3600.0
+ABSENCE_CHECK_SECONDS = 3600.0
+TRACE_SECONDS = 7 * 86_400  # after a job's end, for which a conviction that cannot be traced holds up its wages
+_PARALLEL_TRANSFERS = 16
+_log = logging.getLogger(__name__)
+
+
+class Payouts:
+    """Follows each job in the ledger until its browsers are paid, also after a restart.
+
+    Args:
+        client: Chain client with the gateway's wallet, which sends the pay.
+        host: The gateway's peer, which fetches segments, evidence and settlements.
+        ledger: The gateway's books.
+        report: Receives a `GatewayResult` for each job that has ended, and a `Notice` for each liar that is traced.
+    """
+
+    def __init__(self, client: ChainClient, host: Host, ledger: Ledger, report: Listener) -> None:
+        self._client = client
+        self._host = host
+        self._ledger = ledger
+        self._report = report
+        self._retry_at: dict[str, float] = {}  # by the description of what failed, in monotonic time
+        self._traced_jobs: set[int] = set()  # in which a browser has caused a conviction
+        self._followed = asyncio.Event()
+
+    async def run(self) -> None:
+        """Work until canceled. Payments have their own loop, since a stranger can make any download time out."""
+        await race(
+            self._repeat("follow the jobs", self.follow_jobs, POLL_SECONDS),
+            self._repeat("pay the browsers", self.send_payments, POLL_SECONDS),
+            self._repeat("return old bonds", lambda: self._ledger.release_absent(time.time()), ABSENCE_CHECK_SECONDS),
+        )
+
+    async def until_liar_is_traced(self) -> None:
+        """Wait until a conviction has been traced to a browser, which clears this machine. Each counts once."""
+        while not self._traced_jobs:
+            self._followed.clear()
+            await self._followed.wait()
+        self._traced_jobs.pop()
+
+    def owed(self) -> int:
+        """Return the wei in the wallet that belong to browsers, and must be neither staked nor spent. Blocking."""
+        client = self._client
+        wages = 0
+        # Read in the order in which money leaves, so that a job that closes meanwhile is not missed.
+        for job_id, book in self._ledger.books().items():
+            certified = sum(position.wages for position in book.positions.values() if not position.is_forfeited)
+            wages += min(certified, client.escrow.claimed(job_id, client.address))
+        return wages + self._ledger.held() + sum(payment.wei for payment in self._ledger.payments())
+
+    def keep_inputs(self, job_id: int) -> StoredJob:
+        """Pin what tracing needs until a job is closed, which may be after its trainer has cleaned up. Blocking."""
+        spec, terms = load_spec(self._client, self._host.ipfs, job_id, tag=_tag(job_id))
+        pin_inputs(self._host.ipfs, spec, _tag(job_id))
+        return StoredJob(job_id, spec, terms)
+
+    def follow_jobs(self) -> None:
+        """Bring the book of every job up to date with the chain. Blocking, and safe to repeat."""
+        for job_id, book in self._ledger.books().items():
+            self._client.history.refresh()
+            # Closing cannot be undone, so it waits until no reorganization can revive the job.
+            ended = self._client.history.find(JobEnded, job_id=job_id, final=True)
+            self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, book))
+            # After the end has been read, so that no accusation can slip in between.
+            is_traced = self._trace_conviction(job_id, book)
+            if ended and (is_traced or chain_time(self._client.rpc) > ended[0].timestamp + TRACE_SECONDS):
+                self._try(f"close job {job_id}", partial(self._close, job_id))
+
+    def send_payments(self) -> None:
+        """Send what is due, unless the outbox has it from before a crash. Blocking, and safe to repeat."""
+
+        def transfer(payment: Payment) -> None:
+            actions.transfer(self._client, payment.address, payment.wei, f"browser-pay/{payment.id}")
+            self._ledger.mark_sent(payment)
+
+        def send(payment: Payment) -> None:
+            # Anyone can name a blocked address, which must not hold up the others.
+            self._try(f"send payment {payment.id[:8]} to {payment.address}", partial(transfer, payment))
+
+        with ThreadPoolExecutor(_PARALLEL_TRANSFERS, "payout") as threads:
+            list(threads.map(send, self._ledger.payments()))
+
+    async def _repeat(self, purpose: str, action: Callable[[], None], seconds: float) -> NoReturn:
+        while True:
+            await asyncio.to_thread(self._try, purpose, action)
+            self._followed.set()
+            await asyncio.sleep(seconds)
+
+    def _try(self, purpose: str, action: Callable[[], None]) -> bool:
+        """Run an action unless it has failed recently, and return whether it has now succeeded."""
+        if time.monotonic() < self._retry_at.get(purpose, 0.0):
+            return False
+        try:
+            action()
+        except (HydraError, OSError, sqlite3.Error) as error:
+            delay = REFUSED_RETRY_SECONDS if isinstance(error, RevertedError) else RETRY_SECONDS
+            _log.warning("could not %s, and will try again in %.0f s: %s", purpose, delay, error)
+            self._retry_at[purpose] = time.monotonic() + delay
+            return False
+        self._retry_at.pop(purpose, None)
+        return True
+
+    def _count_wages(self, job_id: int, book: JobBook) -> None:
+        # Only final certificates count, or a reorganization could take away a bond on which a check was skipped.
+        for certification in head_of(self._client.history, job_id, final=True).certifications[book.segments :]:
+            paid_samples = {}
+            for step in fetch_segment(self._host.ipfs, certification):
+                samples = dict(zip(step.record.contributors, step.record.samples, strict=False))
+                paid_samples[step.record.step] = samples.get(self._host.peer_id, 0)
+            self._ledger.certify(job_id, paid_samples)
+
+    def _trace_conviction(self, job_id: int, book: JobBook) -> bool:
+        """Trace the accusation that has slashed the gateway, if any. Return False if that remains to be done.
+
+        No other accusation is read: anybody can name a file that is forged, or that never arrives.
+        """
+        history = self._client.history
+        wallet = self._client.address
+        accused = convictions(history, job_id).get(wallet)
+        is_convicted = accused is not None or wallet in head_of(history, job_id).expelled
+        if is_convicted and not book.is_convicted:
+            self._ledger.mark_convicted(job_id)
+        if accused is None or book.is_traced:
+            return True
+        return self._try(f"trace the conviction in job {job_id}", partial(self._trace, accused))
+
+    def _trace(self, accused: Accused) -> None:
+        job = self.keep_inputs(accused.job_id)
+        liars = trace(self._host.ipfs, self._ledger, job, self._host.peer_id, accused.cid)
+        self._ledger.forfeit(job.job_id, liars, ends_trace=True)
+        for signer in sorted(liars):
+            self._traced_jobs.add(job.job_id)
+            text = f"job {job.job_id}: browser {signer} caused the false step; it is banned and forfeits its bond"
+            self._report(Notice(text, Topic.LIAR_TRACED, job=job.job_id))
+
+    def _close(self, job_id: int) -> None:
+        client = self._client
+        paid_steps = 0
+        rounds = settlements.settled_rounds(client.history, job_id)
+        if rounds:
+            document = settlements.read(self._host.ipfs, rounds[-1])
+            paid_steps = document.steps
+            claim(client, document.tree(rounds[-1]), client.address)  # its trainer may have stopped
+        earned = client.escrow.claimed(job_id, client.address)
+        tags.discard(self._host.store, lambda name: name.startswith(f"{_tag(job_id)}/"))
+        self._report(self._describe(job_id, earned, self._ledger.close_job(job_id, paid_steps, earned)))
+
+    def _describe(self, job_id: int, earned: int, closed: ClosedJob) -> GatewayResult:
+        show = self._client.currency.format
+        book = closed.book
+        held = self._ledger.held()
+        text = (
+            f"job {job_id}: the gateway earned {show(earned)}, of which {show(closed.wages)} belong to browsers. They"
+            f" computed {book.delegated:,} samples, and the gateway {book.computed:,}, with {book.checked:,} checks"
+        )
+        if book.banned:
+            text += f". It banned {pluralize(book.banned, 'browser')}, and kept {show(closed.forfeited)} of theirs"
+        if held:
+            text += f". Leave {show(held)} in the wallet: these are the browsers' bonds"
+        return GatewayResult(
+            text,
+            browsers_wei=closed.wages,
+            own_wei=earned - closed.wages,
+            forfeited_wei=closed.forfeited,
+            held_wei=held,
+            computed=book.computed,
+            delegated=book.delegated,
+            checked=book.checked,
+            banned=book.banned,
+            job=job_id,
+        )
+
+
+def _tag(job_id: int) -> str:
+    return f"gateway/{job_id}"

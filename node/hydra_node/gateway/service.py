@@ -1,0 +1,154 @@
+"""A whole gateway: the page, the relayer of submissions, and a trainer that shares its work with browsers."""
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from aiohttp.web import AbstractRouteDef
+
+from hydra_node.chain.amounts import ETHER, Currency
+from hydra_node.chain.enums import Role
+from hydra_node.client.client import Client
+from hydra_node.daemon.training import limit_source, train_within
+from hydra_node.errors import InvalidOptionError
+from hydra_node.events import GatewayStarted, Listener, Notice, Topic
+from hydra_node.gateway.compute.pool import ComputeOptions
+from hydra_node.gateway.compute.routes import ComputeService
+from hydra_node.gateway.data.budget import Cost
+from hydra_node.gateway.data.relayer import Relayer
+from hydra_node.gateway.data.routes import DataApi
+from hydra_node.gateway.pay import invitations
+from hydra_node.gateway.pay.ledger import Ledger, ledger_path
+from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.gateway.server import Gateway, is_loopback, link, load_certificate
+from hydra_node.p2p.host import Host, parse_listen
+from hydra_node.p2p.tasks import race
+from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.trainer.agent import BannedError
+from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
+from hydra_node.session.registry import Registration
+
+MIN_PAYOUT = "0.001"
+
+
+@dataclass(frozen=True, kw_only=True)
+class GatewayOptions:
+    """Where a gateway serves, and what it may spend on its visitors.
+
+    Attributes:
+        web: HOST:PORT of the page; "0.0.0.0:8480" for other devices.
+        public_url: The URL that browsers use, if it has a DNS name or a proxy.
+        public_rpc: A JSON-RPC URL that anyone may see, with which visitors' wallets add the chain.
+        behind_proxy: Whether to trust a proxy's X-Forwarded-For.
+        certificate: A PEM certificate chain, to serve HTTPS, with its private `key`.
+        relay_budget: The limit on a day's fees plus open bonds, in tokens.
+        gas_budget: The limit on a day's gas, in ether.
+        disk_budget: The limit on the stored submissions, in MiB.
+        campaigns: Pay only for these. Default: all.
+        stake: Stake this much in total, and train jobs with the browsers' help.
+        job: Train only this job.
+        commission: The percentage of the browsers' pay to keep.
+        check_rate: The lowest fraction of their results to recompute.
+        newcomer_share: The fraction of its own work that the gateway may pay browsers without a full bond to repeat.
+        min_payout: The smallest pay to transfer. Default: 0.001 tokens.
+    """
+
+    web: str = "127.0.0.1:8480"
+    public_url: str = ""
+    public_rpc: str = ""
+    behind_proxy: bool = False
+    certificate: Path | None = None
+    key: Path | None = None
+    relay_budget: Amount = 500
+    gas_budget: float = 0.1
+    disk_budget: int = 2048
+    campaigns: Sequence[int] = ()
+    stake: Amount = ""
+    job: int | None = None
+    commission: float = 10.0
+    check_rate: float = 0.05
+    newcomer_share: float = 0.2
+    min_payout: Amount = ""
+
+    def __post_init__(self) -> None:
+        if self.public_url and not self.public_url.startswith(("http://", "https://")):
+            raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
+        if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
+            raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
+        if ":" not in self.web:
+            raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
+        if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1 and 0 <= self.newcomer_share <= 1):
+            raise InvalidOptionError("invalid terms", expected="a commission up to 100, and fractions up to 1")
+
+
+def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
+    """Start a gateway in the background, through which browsers give data and compute until it is canceled.
+
+    The client's wallet pays the visitors' fees, bonds and gas. The event `GatewayStarted` has the page's URL.
+    """
+    address, port = parse_listen(options.web)
+    tls = load_certificate(options.certificate, options.key)
+    session = client.session
+    node = Node(session)
+    limits = limit_source(session.config)
+    chain = session.connect(signing=True, daemon=True)
+    currency = chain.currency
+    budget = _relay_budget(options, currency)
+    least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
+    stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
+    trains = bool(stake or options.job)
+    terms = ComputeOptions(round(100 * options.commission), options.check_rate, options.newcomer_share)
+    ledger_file = ledger_path(chain, node.folder)
+
+    async def work(host: Host, compute: ComputeService, payouts: Payouts, me: Registration, report: Listener) -> None:
+        trainer = TrainerOptions(
+            node.folder / "training", options.job, stake, follow=not options.job, remote=compute, owed=payouts.owed
+        )
+        while trains:
+            try:
+                await train_within(limits, host, chain, trainer, wallet=session.wallet_name, me=me, report=report)
+            except BannedError as error:
+                # Visitors still need their pay and their reveals, so only the training stops.
+                text = f"{error.what}. Unless a browser was the cause, check this machine and restart the gateway"
+                report(Notice(text, Topic.BANNED))
+                await payouts.until_liar_is_traced()
+            if options.job:
+                break
+        await asyncio.Event().wait()
+
+    async def run(report: Listener) -> None:
+        with Ledger.opened(ledger_file, least) as ledger:
+            await serve(ledger, report)
+
+    async def serve(ledger: Ledger, report: Listener) -> None:
+        async with node.exclusive(chain, keys=True) as (host, me), contextlib.AsyncExitStack() as stack:
+            payouts = Payouts(chain, host, ledger, report)
+            relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)
+            await stack.enter_async_context(relayer.running())
+            compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
+            routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
+            server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
+            async with server.running(address, port, tls) as chosen:
+                url = options.public_url or link(address, chosen, secure=tls is not None)
+                with ledger.transaction() as db:
+                    invitations.remember_page(db, url)
+                text = f"press Ctrl-C to stop; the gateway is at {url}"
+                if is_loopback(url):
+                    text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
+                if trains:
+                    text += "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
+                else:
+                    text += "\nit only collects data; to train with browsers too, pass --stake"
+                report(GatewayStarted(text, url, chosen, str(host.address)))
+                await race(work(host, compute, payouts, me, report), payouts.run())
+
+    return session.start(run, daemon=chain)
+
+
+def _relay_budget(options: GatewayOptions, currency: Currency) -> Cost:
+    tokens = currency.parse(str(options.relay_budget))
+    return Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)

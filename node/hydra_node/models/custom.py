@@ -1,0 +1,221 @@
+"""The draft of a job that trains the sponsor's own module, with its own loss, on arrays or a torch dataset."""
+
+import copy
+import logging
+from collections.abc import Iterator, Mapping
+from functools import partial
+from typing import Any
+
+import numpy as np
+import torch
+from numpy.typing import NDArray
+from torch import Tensor, nn
+
+from hydra_node.compute.data.feeds import MAX_INT32, MIN_INT32, Feed
+from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.tracing import Loss
+from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
+from hydra_node.datasets.columns import Row
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.draft import Draft, count_trainable, store_samples
+from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule, validation_size
+from hydra_node.models.input_fields import find_input_fields
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.recipe import ModuleRecipe
+from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
+
+Data = Mapping[str, Any] | torch.utils.data.Dataset[Any]
+"""Arrays of equal length by name, or a map-style dataset whose items are mappings or tuples of arrays."""
+
+Sample = dict[str, NDArray[Any]]
+
+_log = logging.getLogger(__name__)
+
+
+def draft(
+    ipfs: IpfsClient,
+    module: nn.Module,
+    loss: Loss,
+    data: Data,
+    options: TrainingOptions,
+    *,
+    padding: Mapping[str, int],
+    license_name: str,
+    note: Note = _log.info,
+) -> Draft:
+    """Check and store the sponsor's samples, and return the draft of a job that trains a copy of `module` on them.
+
+    See `hydra_node.JobRequest` for the arguments. `note` receives what was found out about the data.
+
+    Raises:
+        InvalidRequestError: A sample is invalid, or the loss fails on it or does not return one value per sample.
+    """
+    if isinstance(data, Mapping):
+        # Indexing a pandas column looks up a label, which would pair a shuffled table's rows with the wrong targets.
+        data = {name: values.to_numpy() if hasattr(values, "iloc") else values for name, values in data.items()}
+    count = _count_samples(data)
+    first = _read_sample(data, 0)
+    unknown = sorted(padding.keys() - first.keys())
+    if unknown:
+        raise InvalidRequestError(f"padding names the field {unknown[0]!r}", expected=f"one of {list(first)}")
+    feeds = [_feed(name, value, padding.get(name)) for name, value in first.items()]
+    is_tuple = not isinstance(data, Mapping) and not isinstance(data[0], Mapping)
+    refuse_gradient_hooks(module)
+    module = copy.deepcopy(module).to("cpu", torch.float32)
+
+    def stored_loss(model: nn.Module, batch: Mapping[str, Tensor]) -> Tensor | Mapping[str, Tensor]:
+        """Give the batch the form of the sponsor's samples again: feeds have names, and no booleans."""
+        tensors = {name: batch[name] != 0 if value.dtype == np.bool_ else batch[name] for name, value in first.items()}
+        return loss(model, tuple(tensors.values()) if is_tuple else tensors)
+
+    samples = _checked_samples(module, stored_loss, feeds, (_read_sample(data, index) for index in range(count)))
+    wanted = partial(validation_size, options, FROM_SCRATCH)
+    with split_rows(_with_fingerprints(module, stored_loss, feeds, samples), wanted, options, note) as split:
+        dataset, lengths = store_samples(ipfs, feeds, split.samples, license_name)
+    return Draft(
+        module=module,
+        loss=stored_loss,
+        dataset=dataset,
+        feeds=feeds,
+        schedule=schedule(options, FROM_SCRATCH, count, split.held_out, max(1, count_trainable(module))),
+        provenance={"description": type(module).__name__},
+        recipe=ModuleRecipe(tuple(module.state_dict())),
+        lengths=lengths,
+    )
+
+
+def _with_fingerprints(module: nn.Module, loss: Loss, feeds: list[Feed], rows: Iterator[Row]) -> Iterator[EncodedRow]:
+    inputs: list[str] = []
+    for row in rows:
+        if not inputs:
+            length = max((len(row[feed.name]) for feed in feeds if feed.is_sequence), default=0)
+            inputs = find_input_fields(module, loss, _two_copies(feeds, row, length))
+        yield EncodedRow([row], [fingerprint(*(row[name] for name in inputs))])
+
+
+def _checked_samples(module: nn.Module, loss: Loss, feeds: list[Feed], samples: Iterator[Sample]) -> Iterator[Row]:
+    """Convert the samples, and then try the loss on the last one and on those with a field's extreme integers.
+
+    A graph defines a result for an index that is out of range, so only torch itself can object to one.
+    """
+    extremes: dict[tuple[str, str], tuple[int, int, Row]] = {}
+    longest = 0
+    for index, sample in enumerate(samples):
+        if sample.keys() != {feed.name for feed in feeds}:
+            raise InvalidRequestError(f"sample {index} has the fields {list(sample)}", expected="those of sample 0")
+        row = {feed.name: _convert(feed, sample[feed.name], index) for feed in feeds}
+        longest = max([longest, *(len(row[feed.name]) for feed in feeds if feed.is_sequence)])
+        for name in (feed.name for feed in feeds if feed.dtype == "int32"):
+            for side, size in (("high", int(row[name].max())), ("low", -int(row[name].min()))):
+                if (name, side) not in extremes or size > extremes[name, side][0]:
+                    extremes[name, side] = (size, index, row)
+        yield row
+    _try_loss(module, loss, _two_copies(feeds, row, longest), index)
+    for _, index, row in extremes.values():
+        _try_loss(module, loss, _two_copies(feeds, row, longest), index)
+
+
+def _count_samples(data: Any) -> int:
+    if isinstance(data, Mapping):
+        counts = {name: len(values) for name, values in data.items()}
+        if len(set(counts.values())) != 1:
+            raise InvalidRequestError(f"the arrays have the lengths {counts}", expected="one row per sample in each")
+        count = next(iter(counts.values()))
+    elif hasattr(data, "iloc"):
+        raise InvalidRequestError("the data is a pandas table", remedy="pass a dict of its columns, or of arrays")
+    elif hasattr(data, "__len__") and hasattr(data, "__getitem__"):
+        count = len(data)
+    else:
+        raise InvalidRequestError(
+            f"the data is a {type(data).__name__}", expected="a mapping of arrays, or a dataset with a length"
+        )
+    if not count:
+        raise InvalidRequestError("the data has no samples")
+    return count
+
+
+def _read_sample(data: Data, index: int) -> Sample:
+    if isinstance(data, Mapping):
+        return {name: _to_array(values[index]) for name, values in data.items()}
+    item = data[index]
+    if isinstance(item, tuple | list):
+        item = {str(position): value for position, value in enumerate(item)}
+    if not isinstance(item, Mapping):
+        raise InvalidRequestError(f"sample {index} is a {type(item).__name__}", expected="a mapping or a tuple")
+    return {name: _to_array(value) for name, value in item.items()}
+
+
+def _to_array(value: Any) -> NDArray[Any]:
+    if isinstance(value, Tensor) and value.is_floating_point():
+        value = value.float()  # numpy has no bfloat16
+    if isinstance(value, Tensor):
+        return value.numpy(force=True)
+    return np.asarray(value)
+
+
+def _feed(name: str, value: NDArray[Any], padding: int | None) -> Feed:
+    is_integer = value.dtype.kind in "biu"
+    if value.dtype.kind not in "biuf" or value.ndim > 4 or not value.size:
+        raise InvalidRequestError(
+            f"the field {name!r} holds {value.dtype}{list(value.shape)}",
+            expected="numbers, in at most four dimensions",
+            remedy="tokenize texts and decode images first",
+        )
+    if padding is None:
+        return Feed(name=name, dtype="int32" if is_integer else "float32", shape=value.shape)
+    if not is_integer or value.ndim != 1:
+        raise InvalidRequestError(f"the field {name!r} cannot be padded", expected="a sequence of integers")
+    return Feed(name=name, dtype="int32", padding=int(padding))
+
+
+def _convert(feed: Feed, value: NDArray[Any], index: int) -> NDArray[Any]:
+    """Return a value in the type of its feed, if that loses nothing but a float's precision."""
+    where = f"sample {index}, field {feed.name!r}"
+    if feed.is_sequence and (value.ndim != 1 or not value.size):
+        raise InvalidRequestError(f"{where} has the shape {list(value.shape)}", expected="a nonempty sequence")
+    if not feed.is_sequence and value.shape != feed.shape:
+        raise InvalidRequestError(
+            f"{where} has the shape {list(value.shape)}",
+            expected=f"{list(feed.shape)}, like sample 0",
+            remedy=f"for sequences of integers, pass padding={{{feed.name!r}: VALUE}}",
+        )
+    if feed.dtype == "float32":
+        if value.dtype.kind not in "biuf" or not (np.abs(value) <= np.finfo(np.float32).max).all():
+            raise InvalidRequestError(f"{where} is NaN, infinite or not a number", remedy="correct or remove it")
+    elif value.dtype.kind not in "biu" or not MIN_INT32 <= int(value.min()) <= int(value.max()) <= MAX_INT32:
+        raise InvalidRequestError(f"{where} does not hold 32-bit integers, unlike sample 0")
+    return value.astype(feed.dtype)
+
+
+def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
+    batch = {}
+    for feed in feeds:
+        copies = [row[feed.name]] * 2
+        values = torch.from_numpy(feed.pad(copies, length) if feed.is_sequence else np.stack(copies))
+        batch[feed.name] = values.long() if feed.dtype == "int32" else values
+    return batch
+
+
+def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
+    try:
+        with torch.enable_grad(), preserved(module):
+            module.eval().requires_grad_(False)  # so that only weights outside of it can make the loss require grad
+            result = loss(module, batch)
+    except (LookupError, RuntimeError) as error:
+        raise InvalidRequestError(
+            f"the loss fails on sample {index}: {error}",
+            expected="a loss that accepts every sample, also in eval mode, in which held-out samples are scored",
+        ) from error
+    losses = result.get("loss") if isinstance(result, Mapping) else result
+    if not isinstance(losses, Tensor) or losses.shape != (2,):
+        raise InvalidRequestError(
+            f"for a batch of 2 samples, the loss returns {getattr(losses, 'shape', type(losses).__name__)}",
+            expected="one loss for each sample",
+            remedy='use reduction="none", and sum or average over all dimensions but the first',
+        )
+    if losses.requires_grad:
+        raise InvalidRequestError(
+            "the loss reads a tensor that requires grad from outside its module, and that tensor would not train",
+            remedy="reach all weights through the loss's first argument, which is a copy of your module, "
+            "and call .requires_grad_(False) on those that should stay fixed",
+        )

@@ -1,0 +1,119 @@
+"""What every kind of model is reduced to before it is traced: a module, a loss for each sample, and stored samples.
+
+The sponsor tokenizes texts and resizes images once. Trainers and validators read the resulting numbers, so their
+gradients do not depend on the versions of tokenizers and image codecs, and invalid rows are found before the escrow.
+"""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any
+
+import numpy as np
+from torch import Tensor, nn
+from torch.nn import functional
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.exact.tracing import Loss
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.recipe import Recipe
+
+IGNORE_INDEX = -100
+"""The label of a token that does not count toward the loss."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Draft:
+    """A model with its loss, the stored data that it trains on, and its schedule.
+
+    Attributes:
+        module: The model with its initial weights, in the mode in which it trains.
+        loss: The loss of each sample.
+        dataset: CID of the preprocessed samples.
+        feeds: The columns of `dataset` that `loss` reads.
+        schedule: The spec fields that `options.schedule` returns.
+        provenance: The fields of the spec's `provenance`.
+        recipe: How export rebuilds the model.
+        lengths: The number of samples of each length; empty without sequences.
+        targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
+            constant gives all tokens the same weight, however a step is divided among trainers.
+        files: Further files that export needs, such as a config and a tokenizer, by name.
+        max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
+    """
+
+    module: nn.Module
+    loss: Loss
+    dataset: Cid
+    feeds: Sequence[Feed]
+    schedule: Mapping[str, Any]
+    provenance: Mapping[str, Any]
+    recipe: Recipe
+    lengths: Counter[int] = field(default_factory=Counter)
+    targets_per_sample: float = 1.0
+    files: Mapping[str, bytes] = field(default_factory=dict)
+    max_lr: float = 0.0
+
+
+def store_samples(
+    ipfs: IpfsClient, feeds: Sequence[Feed], samples: Iterator[Row], license_name: str
+) -> tuple[Cid, Counter[int]]:
+    """Store at least one sample, and return the `dataset` and the `lengths` of a draft.
+
+    A sample has a number, a list or an array for each feed. Further numbers are stored, but not trained on.
+    """
+    first = next(samples)
+    columns = {name: Column(name, "number", "unused") for name in first}
+    for feed in feeds:
+        if feed.is_sequence:
+            columns[feed.name] = Column(feed.name, "tokens")
+        else:
+            is_pixels = feed.dtype == "float32" and np.asarray(first[feed.name]).dtype == np.uint8
+            dtype = "uint8" if is_pixels else feed.dtype
+            columns[feed.name] = Column(feed.name, "array", shape=feed.shape or (1,), dtype=dtype)
+    sequences = [feed.name for feed in feeds if feed.is_sequence]
+    lengths = Counter[int]()
+
+    def rows() -> Iterator[Row]:
+        for sample in chain([first], samples):
+            if sequences:
+                lengths[max(len(sample[name]) for name in sequences)] += 1
+            yield sample | {feed.name: np.atleast_1d(sample[feed.name]) for feed in feeds}
+
+    return sharded.write(ipfs, list(columns.values()), rows(), license_name=license_name), lengths
+
+
+def count_trainable(module: nn.Module) -> int:
+    """Return the number of values in the parameters that require grad."""
+    return sum(parameter.numel() for parameter in module.parameters() if parameter.requires_grad)
+
+
+def classification_loss(logits: Tensor, labels: Tensor) -> dict[str, Tensor]:
+    """Return the `loss` (B,) in nats of `logits` (B, classes) for `labels` (B,), and which are `correct` (B,)."""
+    return {
+        "loss": functional.cross_entropy(logits, labels, reduction="none"),
+        "correct": (logits.argmax(dim=1) == labels).float(),
+    }
+
+
+def token_loss(logits: Tensor, labels: Tensor) -> dict[str, Tensor]:
+    """Sum the cross-entropy over each sample's tokens, skipping labels equal to IGNORE_INDEX.
+
+    Args:
+        logits: Shape (B, length, vocabulary).
+        labels: Shape (B, length).
+
+    Returns:
+        The `loss` in nats, the number of `correct` predictions and the number of `targets`, each of shape (B,).
+    """
+    losses = functional.cross_entropy(
+        logits.flatten(0, 1), labels.flatten(), reduction="none", ignore_index=IGNORE_INDEX
+    )
+    return {
+        "loss": losses.view_as(labels).sum(dim=1),
+        "correct": (logits.argmax(dim=2) == labels).float().sum(dim=1),
+        "targets": (labels != IGNORE_INDEX).float().sum(dim=1),
+    }

@@ -1,0 +1,286 @@
+"""Before the escrow, compare the gradient of a packaged program with that of the sponsor's module in plain torch.
+
+Audits prove that trainers ran the program. Only the sponsor has the module, so only this shows that the program is
+worth running. `compute.fidelity.comparison` explains the method.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+from itertools import chain, zip_longest
+from typing import NamedTuple
+
+import numpy as np
+import torch
+
+from hydra_node.compute.data.sampler import Indices, Sampler
+from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.layout import MicroBatch
+from hydra_node.compute.engine.manifest import cut
+from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.weights import Frozen
+from hydra_node.compute.fidelity.batch_norm import check_frozen_statistics
+from hydra_node.compute.fidelity.comparison import Comparison, Results, WeightedBatch, comparing
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.events import Notice, Topic
+from hydra_node.models.draft import Draft
+from hydra_node.models.options import ANOTHER_MODEL, InvalidRequestError
+from hydra_node.models.recipe import ModuleRecipe, Task, TransformersRecipe
+from hydra_node.system.allocator import release_freed_memory
+
+LARGE_DISTANCE = 0.1
+CANDIDATES = 512  # the first samples of the job, among which the batch is chosen
+CANDIDATE_BYTES = 32 << 20
+ENOUGH_SAMPLES = 32
+REPETITIONS = 100  # which find a branch that is taken in one call of twenty, with a probability of 99%
+MAX_OPERATIONS = 10**11  # of the batch, unless two micro-batches exceed it: a few seconds on one core
+MAX_BACKWARD_OPERATIONS = 3 * MAX_OPERATIONS
+MAX_PARAMETER_TOKENS = 10**11  # parameters times tokens of a micro-batch, for which torch keeps up to a few GB
+MIN_TOKENS = 16
+PROBE_TOKENS = 4
+VECTORS = 6  # copies of the trainable weights that a comparison holds
+
+
+class GradientCheck(NamedTuple):
+    """What the comparison found in a job that it accepts.
+
+    Attributes:
+        distance: How far the exact gradient at the initial weights is from torch's, relative to the latter's L2 norm.
+        samples: The size of the compared batch.
+        micro_batches: The number of micro-batches into which trainers cut it.
+        frozen_batch_norms: The number of batch normalization layers, whose statistics do not train.
+        reads_padding: Whether the model's results depend on how far a sample is padded, in torch too.
+    """
+
+    distance: float
+    samples: int
+    micro_batches: int
+    frozen_batch_norms: int
+    reads_padding: bool
+
+    def warnings(self) -> list[Notice]:
+        """Return what the sponsor should know before paying."""
+        found = []
+        if self.distance > LARGE_DISTANCE:
+            text = (
+                f"warning: rounding to 12 bits moves this model's first gradient by {self.distance:.0%}, so it may "
+                "learn less than in float32; try a short job first, or choose another model"
+            )
+            found.append(Notice(text, Topic.SENSITIVE_TO_ROUNDING))
+        if self.reads_padding:
+            text = (
+                "warning: this model's outputs depend on how far a text is padded, as they do in PyTorch, "
+                "so it may score differently on unpadded texts"
+            )
+            found.append(Notice(text, Topic.READS_PADDING))
+        return found
+
+
+def check_gradient(drafted: Draft, program: Program, train: SampleSource) -> GradientCheck:
+    """Compare a program with the draft that it was traced from, on one batch of its training split.
+
+    Raises:
+        UnsupportedModelError: Trainers would compute another function, or batch normalization is untrained.
+        InvalidRequestError: The gradient is zero or not finite.
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    batch_norms = check_frozen_statistics(drafted.module, [pair.gradient for pair in program.graphs.values()])
+    profiler.check_memory(program.spec, None, VECTORS, profiler.working_bytes(program))
+    program, train = _affordable_part(drafted, program, train)
+    samples = _choose_samples(program, train)
+    micro_batches = list(program.micro_batches(samples))
+    graphs = [program.graphs[batch.bucket].gradient for batch in micro_batches]
+    parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
+
+    exact, learns = _exact_gradient(program, samples, train)
+    frozen = _with_own_weights(program, drafted)
+    release_freed_memory()
+    trainable = program.unflatten(program.read_parameters(), "state/")
+    with comparing(drafted.module, drafted.loss, graphs) as comparison:
+        distance = comparison.distance(exact, parts)
+        if isinstance(drafted.recipe, ModuleRecipe):
+            _look_for_rare_faults(comparison, drafted, program, train)
+        if isinstance(drafted.recipe, TransformersRecipe) and drafted.recipe.task is Task.CAUSAL_LM:
+            _check_causal(comparison, program)
+        comparison.check_graphs(graphs, parts, trainable, frozen)
+        reads_padding = _check_splitting(comparison, drafted, program, samples)
+    if not learns:  # last, because the comparison may know the cause
+        raise InvalidRequestError(
+            f"the gradient of the first {CANDIDATES} samples is zero, so the job would learn nothing",
+            remedy="check that the loss is differentiable, and check the labels and the initial weights",
+        )
+    return GradientCheck(distance, len(samples), len(micro_batches), batch_norms, reads_padding)
+
+
+def affordable_tokens(drafted: Draft) -> float:
+    """Return the most tokens in a micro-batch that is compared. A program needs a bucket that is no larger.
+
+    torch keeps all activations, so a long text on a large model would take it far more memory than any trainer needs.
+    """
+    if isinstance(drafted.recipe, ModuleRecipe):
+        return math.inf  # its labels may refer to positions, so its samples cannot be cut
+    parameters = sum(each.numel() for each in drafted.module.parameters())
+    return max(MIN_TOKENS, MAX_PARAMETER_TOKENS // parameters)
+
+
+def _affordable_part(drafted: Draft, program: Program, train: SampleSource) -> tuple[Program, SampleSource]:
+    """Leave out the buckets that exceed `affordable_tokens`, and cut the samples to fit the others."""
+    limit = affordable_tokens(drafted)
+    buckets = tuple(each for each in program.manifest.buckets if each.rows * each.length <= limit)
+    length = buckets[-1].length
+    is_cut = length < program.manifest.max_length
+    program = replace(program, manifest=program.manifest.replace(buckets=buckets))
+    if not is_cut:
+        return program, train
+    sequences = [feed for feed in program.manifest.feeds if feed.is_sequence]
+
+    def take(indices: Indices) -> Samples:
+        samples = train.take(indices)
+        assert samples.lengths is not None
+        # The labels of a conversation look like padding until its first response, so keep the part around that.
+        first_values = [np.argmax(samples.tensors[feed.name] != feed.padding, axis=1) for feed in sequences]
+        starts = np.maximum(np.max(first_values, axis=0) - length // 2, 0)
+        tensors = dict(samples.tensors)
+        for feed in sequences:
+            rows = [row[start:] for row, start in zip(tensors[feed.name], starts, strict=True)]
+            tensors[feed.name] = feed.pad(rows, length)
+        return Samples(tensors, samples.keys, np.minimum(samples.lengths - starts, length))
+
+    return program, LazySamples(len(train), take)
+
+
+def _look_for_rare_faults(comparison: Comparison, drafted: Draft, program: Program, train: SampleSource) -> None:
+    """Try a sponsor's own loss on as many calls and samples as are cheap, because a few can miss what matters.
+
+    With 1% of positives, a ranking loss mixes no samples in most small batches, but in nearly every real step.
+    """
+    size = program.manifest.micro_batch
+    affordable = int(MAX_OPERATIONS / _operations(program, 1, program.manifest.max_length))
+    wanted = max(CANDIDATES, program.spec.global_batch)
+    count = min(wanted, affordable, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
+    if count <= size:
+        return
+    samples = _by_length(train.draw_first(program.spec, count))
+    first, *_ = program.micro_batches(samples.take(np.arange(size)))
+    comparison.check_repeatable(_as_part(program, first, first.bucket), min(REPETITIONS, affordable // size))
+    _check_splitting(comparison, drafted, program, samples)
+
+
+def _check_causal(comparison: Comparison, program: Program) -> None:
+    """Require that what follows a text does not change its loss. The loss of a language model masks no padding."""
+    tokens = np.arange(1, 1 + PROBE_TOKENS, dtype=np.int32)[None]
+    arrays = {feed.name: tokens for feed in program.manifest.feeds}
+    alone, followed = (
+        WeightedBatch(_padded(program, arrays, length), np.ones(1, np.float32), np.zeros(1, np.int32))
+        for length in (PROBE_TOKENS, 2 * PROBE_TOKENS)
+    )
+    if comparison.effect_of_splitting(alone, [followed], backward=False):
+        raise UnsupportedModelError(
+            "the model reads later tokens, so it would copy the next one instead of learning to predict it",
+            expected="a model that generates text from left to right",
+            remedy=ANOTHER_MODEL,
+        )
+
+
+def _by_length(samples: Samples) -> Samples:
+    """Return samples in the order in which trainers cut them into micro-batches."""
+    if samples.lengths is None:
+        return samples
+    return samples.take(np.argsort(samples.lengths, kind="stable"))
+
+
+def _choose_samples(program: Program, train: SampleSource) -> Samples:
+    """Return samples in order of length that fill at least two micro-batches, the last one only partly.
+
+    Each bucket has its own graph, so the buckets take turns, from the shortest, for as long as the batch stays cheap.
+    """
+    size = program.manifest.micro_batch
+    affordable = min(CANDIDATES, len(train), CANDIDATE_BYTES // program.manifest.sample_bytes)
+    candidates = _by_length(train.draw_first(program.spec, size * max(2, affordable // size)))
+    micro_batches = list(cut(program.manifest.buckets, candidates.lengths_or_zeros()))
+    buckets = [bucket.length for bucket, _ in micro_batches]
+    rows = [np.arange(part.start, part.stop) for _, part in micro_batches]
+
+    random = np.random.default_rng(0)
+    queues = [random.permutation(np.flatnonzero(np.equal(buckets, each))) for each in sorted(set(buckets))]
+    turns = [int(number) for turn in zip_longest(*queues) for number in turn if number is not None]
+    chosen = turns[: max(3, len(queues), ENOUGH_SAMPLES // size)]
+    while len(chosen) > 2:
+        count = sum(len(rows[number]) for number in chosen)
+        if _operations(program, count, buckets[max(chosen)]) <= MAX_OPERATIONS:
+            break
+        chosen.pop()
+
+    *full, last = (rows[number] for number in sorted(chosen))
+    return candidates.take(np.concatenate([*full, last[len(last) // 2 :]]))
+
+
+def _operations(program: Program, samples: int, bucket: int) -> float:
+    rows = next(each.rows for each in program.manifest.buckets if each.length == bucket)
+    return program.graphs[bucket].gradient.operations * samples / rows
+
+
+def _with_own_weights(program: Program, drafted: Draft) -> dict[str, Frozen]:
+    """Return the frozen inputs of a program's graphs, with the module's weights in place of any rounded ones."""
+    _, weights = tracing.state(drafted.module)
+    return program.read_frozen() | weights
+
+
+def _exact_gradient(program: Program, samples: Samples, train: SampleSource) -> tuple[Results, bool]:
+    """Return the gradient as a trainer computes it, and whether it or that of further samples is other than zero."""
+    model = FlatModel.of(program, threads=torch.get_num_threads())
+    gradient = model.gradient(samples)
+    if not math.isfinite(gradient.loss) or not np.isfinite(gradient.vector).all():
+        raise InvalidRequestError(
+            f"the first loss ({gradient.loss:g}) or its gradient is not finite, so the job would learn nothing",
+            remedy="check the initial weights, the loss and the scale of the data",
+        )
+    # A hinge loss can be zero on one batch by chance.
+    further = train.select(Sampler(program.spec.seed, len(train)), [(0, CANDIDATES)])
+    further_vectors = (model.gradient(batch).vector for batch in further.batches(program.manifest.micro_batch))
+    learns = any(vector.any() for vector in chain([gradient.vector], further_vectors))
+    return program.unflatten(gradient.vector, "gradient/"), learns
+
+
+def _check_splitting(comparison: Comparison, drafted: Draft, program: Program, samples: Samples) -> bool:
+    """Require that micro-batches add up to the whole batch, and return `GradientCheck.reads_padding`."""
+    micro_batches = list(program.micro_batches(samples))
+    length = 0 if samples.lengths is None else int(samples.lengths.max())
+    weights = np.full(len(samples), 1 / (len(samples) * drafted.targets_per_sample), np.float32)
+    whole = WeightedBatch(_padded(program, samples.tensors, length), weights, np.zeros(len(samples), np.int32))
+    # The backward pass of a large model on the whole batch would take more memory than any trainer needs.
+    backward = _operations(program, len(samples), micro_batches[-1].bucket) <= MAX_BACKWARD_OPERATIONS
+
+    parts = [_as_part(program, batch, batch.bucket) for batch in micro_batches]
+    difference = comparison.effect_of_splitting(whole, parts, backward=backward)
+    if not difference:
+        return False
+    equally_padded = [_as_part(program, batch, length) for batch in micro_batches]
+    if not length or comparison.effect_of_splitting(whole, equally_padded, backward=backward):
+        raise UnsupportedModelError(
+            f"a sample's loss depends on the other samples of its batch or on their number: {difference} when "
+            f"{len(samples)} samples are divided into micro-batches, as trainers will divide them",
+            remedy="use no statistics of the batch, and store whatever a sample is compared with, such as its "
+            "negatives, in the sample itself",
+        )
+    # A sponsor can mask its own module, but some published architectures read their padding by design.
+    if isinstance(drafted.recipe, ModuleRecipe):
+        raise UnsupportedModelError(
+            f"a sample's loss depends on how far it is padded: {difference} with the padding that trainers will use",
+            remedy="mask the padding in the model and the loss, or pad all samples to one length and omit padding=",
+        )
+    return True
+
+
+def _as_part(program: Program, batch: MicroBatch, length: int) -> WeightedBatch:
+    arrays = {feed.name: batch.inputs[f"batch/{feed.name}"] for feed in program.manifest.feeds}
+    return WeightedBatch(_padded(program, arrays, length), batch.inputs["weight"], batch.inputs["key"])
+
+
+def _padded(program: Program, arrays: Mapping[str, Array], length: int) -> tracing.Batch:
+    sequences = {feed.name: feed.pad(arrays[feed.name], length) for feed in program.manifest.feeds if feed.is_sequence}
+    return {name: torch.tensor(array) for name, array in {**arrays, **sequences}.items()}

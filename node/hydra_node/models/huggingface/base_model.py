@@ -1,0 +1,361 @@
+"""Download a transformers model, give it a head for a task, and choose which of its weights a job trains."""
+
+import copy
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import huggingface_hub
+import safetensors
+import torch
+import transformers
+from torch import nn
+from transformers.pytorch_utils import Conv1D
+
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
+from hydra_node.datasets.errors import SUPPORTED_TASKS
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.huggingface import token_rows
+from hydra_node.models.options import ANOTHER_MODEL, Note
+from hydra_node.models.recipe import FloatType, Task, TransformersRecipe
+from hydra_node.system.terminal import pluralize
+
+_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
+_WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
+DEFAULT_LORA_RANK = 8
+SMALL_MODEL = 5_000_000
+"""Parameters up to which exchanging all of them is cheap."""
+MAX_WIDENED_BYTES = 1 << 29
+"""A larger checkpoint stays in its 16 bits, mapped from its files. torch then widens a weight for each use."""
+_HALF_TYPES = {"BF16": FloatType.BFLOAT16, "F16": FloatType.FLOAT16}
+
+
+def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[Path, dict[str, str]]:
+    """Return the folder of a model and its provenance fields.
+
+    Args:
+        source: A folder, or a Hugging Face Hub name with an optional `@revision`, which is downloaded.
+        note: Receives progress messages.
+        allow_untrained: Whether to accept a local folder that has a config and no weights in any format.
+
+    Raises:
+        UnsupportedModelError: The model does not exist or has no safetensors weights.
+    """
+    folder = Path(source).expanduser()
+    if folder.exists():
+        _refuse_outside_links(folder.resolve())
+        origin = {"model": folder.resolve().name}
+        if allow_untrained and is_untrained(folder):
+            return folder, origin
+    else:
+        name, _, revision = source.partition("@")
+        note(f"fetching {source} from the Hugging Face Hub")
+        folder = _download(name, revision, ["config.json"])
+        if (folder / "config.json").is_file():
+            read_config(folder)  # which may refuse the model, and spare the sponsor gigabytes of weights
+        folder = _download(name, revision, _HUB_FILES)
+        origin = {"model": name, "revision": folder.name}
+    if (folder / "adapter_config.json").exists():
+        raise UnsupportedModelError(f"{source} is an adapter", remedy="merge it with peft's merge_and_unload() first")
+    if not (folder / "config.json").is_file() or not any(folder.glob("*.safetensors")):
+        raise UnsupportedModelError(
+            f"{source} is not a transformers model in safetensors format",
+            expected="a folder with config.json and model.safetensors (pickled weights can run code)",
+            remedy="load it with from_pretrained() if you trust it, and pass the output of save_pretrained()",
+        )
+    card = folder / "README.md"
+    if card.is_file():
+        with library_errors(f"read the license in {card}"):
+            origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
+    return folder, origin
+
+
+def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
+    source = f"{name}@{revision}" if revision else name
+    remedy = "check the name (OWNER/NAME) and the connection; a gated model needs: hf auth login"
+    with library_errors(f"find {source!r} as a folder or on the Hugging Face Hub", remedy):
+        return Path(
+            huggingface_hub.snapshot_download(
+                name, revision=revision or None, allow_patterns=list(patterns), ignore_patterns=["*/*"]
+            )
+        )
+
+
+def is_untrained(folder: Path) -> bool:
+    """Return whether a folder describes a model without holding its weights."""
+    return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
+
+
+def checkpoint_dtype(folder: Path) -> FloatType:
+    """Return the type of most weights in a model's files, which its config may omit or misstate. Default: float32."""
+    elements = Counter({FloatType.FLOAT32: 0})
+    with library_errors(f"read the weights in {folder}"):
+        for _, stored in _stored_tensors(folder):
+            elements[_HALF_TYPES.get(stored.get_dtype(), FloatType.FLOAT32)] += math.prod(stored.get_shape())
+    return max(elements, key=elements.__getitem__)
+
+
+def _stored_tensors(folder: Path) -> Iterator[tuple[str, Any]]:
+    """Yield the name of each tensor of a checkpoint, and a slice from which its type and elements can be read."""
+    for path in sorted(folder.glob("model*.safetensors")):
+        with safetensors.safe_open(path, "pt") as file:
+            yield from ((name, file.get_slice(name)) for name in file.keys())  # noqa: SIM118  # it is no mapping
+
+
+def _refuse_outside_links(folder: Path) -> None:
+    """A cloned repository can link to any local file, which the job would publish as a template or a vocabulary."""
+    roots = [folder, folder.parents[1] / "blobs"] if folder.parent.name == "snapshots" else [folder]  # the hub's cache
+    for path in (*folder.glob("[!.]*"), *folder.glob("[!.]*/*")):
+        if not any(map(path.resolve().is_relative_to, roots)):
+            raise UnsupportedModelError(
+                f"{path} links to {path.resolve()}, outside the model's folder",
+                remedy="remove the link, or replace it with a copy if the file may be published",
+            )
+
+
+def read_config(folder: Path) -> Any:
+    """Return a model's config. Raises UnsupportedModelError if it is invalid, or of a kind that never works."""
+    config = parse_config((folder / "config.json").read_bytes())
+    speech_models = (
+        transformers.MODEL_FOR_SPEECH_SEQ_2_SEQ_MAPPING,
+        transformers.MODEL_FOR_CTC_MAPPING,
+        transformers.MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING,
+        transformers.MODEL_FOR_TEXT_TO_WAVEFORM_MAPPING,
+    )
+    if any(type(config) in models for models in speech_models):
+        raise UnsupportedModelError(
+            f"{config.model_type} is a model for speech or other audio, which Hydra does not support",
+            expected=f"a model for {SUPPORTED_TASKS}",
+            remedy=ANOTHER_MODEL,
+        )
+    if _has_experts(config):
+        raise UnsupportedModelError(
+            f"{config.model_type} is a mixture of experts, which Hydra does not support",
+            expected="a dense model, in which every token passes through the same layers",
+            remedy=ANOTHER_MODEL,
+        )
+    return config
+
+
+def _has_experts(config: Any) -> bool:
+    """Go by the layers, because the configs of several dense models also have a number of experts."""
+    if "expert" not in config.to_json_string(use_diff=False) or type(config) not in transformers.MODEL_MAPPING:
+        return False
+    with library_errors("build the model"):
+        model = skeleton(transformers.AutoModel.from_config, copy.deepcopy(config))
+    return any(name.endswith(".experts") or "Experts" in type(layer).__name__ for name, layer in model.named_modules())
+
+
+def architecture(task: Task, config: Any) -> Any:
+    """Return the transformers class for a task and config. Raises UnsupportedModelError."""
+    if type(config) not in _classes(task):
+        is_multimodal = type(config) in transformers.MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING
+        kind = " are vision-language models, and" if is_multimodal else ""
+        other_tasks = [each for each in Task if type(config) in _classes(each)]
+        raise UnsupportedModelError(
+            f"{config.model_type} models{kind} do not support the task {task}",
+            expected=f"data for {' or '.join(other_tasks)}" if other_tasks else "",
+            remedy=ANOTHER_MODEL,
+        )
+    found = _classes(task)[type(config)]
+    if isinstance(found, tuple):
+        return found[0]
+    return found
+
+
+def _classes(task: Task) -> Any:
+    return getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
+
+
+def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
+    """Return whether a saved model already has an output for each of `labels`, with the meaning that `task` needs."""
+    config = read_config(folder)
+    if task.traits.label_kind == "number" and config.num_labels != 1:
+        return False
+    return config.problem_type in (None, task.traits.problem_type) and set(labels) <= set(config.id2label.values())
+
+
+def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
+    """Load a model with a head for the task. Whatever is random is the same on every machine.
+
+    The model is in float32, unless its checkpoint is large and has 16 bits. No stored weight is rounded.
+
+    A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
+
+    Raises:
+        UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
+    """
+    config = read_config(folder)
+    _check_direction(config, task)
+    model_class = architecture(task, config)
+    if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
+        note(f"only the language model of {config.model_type} is trained and exported")
+        config = config.get_text_config()
+    new_head = bool(labels) and not has_head(folder, task, labels)
+    if new_head:
+        config.id2label = dict(enumerate(labels))
+    if labels:
+        config.label2id = {name: index for index, name in config.id2label.items()}
+        config.problem_type = task.traits.problem_type
+        note(f"{'new' if new_head else 'existing'} head with {pluralize(config.num_labels, 'output')}")
+    if is_untrained(folder):
+        note(f"{folder} has no weights: training from scratch")
+        config.dtype = torch.float32
+        with library_errors("build the model"), seeded(seed):
+            return model_class(config)
+
+    is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
+    dtype = checkpoint_dtype(folder) if is_large else FloatType.FLOAT32
+    with library_errors(f"load the weights in {folder}"), seeded(seed):
+        model, info = model_class.from_pretrained(
+            folder,
+            config=config,
+            dtype=getattr(torch, dtype),
+            use_safetensors=True,
+            ignore_mismatched_sizes=True,
+            output_loading_info=True,
+        )
+        if dtype is not FloatType.FLOAT32:
+            _restore_other_types(model, folder, dtype)
+        if new_head:
+            # A head for other classes may happen to have the right shape.
+            output = output_layer(model)
+            nn.init.normal_(output.weight, std=0.02)
+            if output.bias is not None:
+                nn.init.zeros_(output.bias)
+    fresh = {*info["missing_keys"], *(key[0] for key in info["mismatched_keys"])}
+    backbone = f"{model.base_model_prefix}." if labels else ""
+    lost = sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name)
+    if lost:
+        raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
+    return model
+
+
+def _restore_other_types(model: nn.Module, folder: Path, dtype: FloatType) -> None:
+    """Undo the rounding of the tensors that a checkpoint keeps in another type than most, such as norms in float32."""
+    loaded = model.state_dict(keep_vars=True)
+    for stored_name, stored in _stored_tensors(folder):
+        if _HALF_TYPES.get(stored.get_dtype()) is dtype or "F" not in stored.get_dtype():
+            continue
+        exact = stored[...].float()
+        # transformers renames tensors as it loads them, so find the one whose name ends most like the stored one.
+        rounded = [name for name, each in loaded.items() if each.shape == exact.shape and each.equal(exact.to(each))]
+        if rounded:
+            loaded[max(rounded, key=partial(_common_ending, stored_name))].data = exact
+
+
+def _common_ending(first: str, second: str) -> int:
+    return max(length for length in range(len(first) + 1) if second.endswith(first[len(first) - length :]))
+
+
+def _check_direction(config: Any, task: Task) -> None:
+    remedy = "choose another --model; to classify, name the column with --label"
+    if config.is_encoder_decoder and task.traits.head != "SEQ_TO_SEQ_CAUSAL_LM":
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder-decoder model",
+            expected=f"a decoder-only or encoder-only model for the task {task}",
+            remedy="choose another --model, or have it write the answer as text: name --prompt and --completion",
+        )
+    is_encoder = type(config) in transformers.MODEL_FOR_MASKED_LM_MAPPING and not getattr(config, "is_decoder", False)
+    if is_encoder and task.traits.head == "CAUSAL_LM":
+        raise UnsupportedModelError(
+            f"{config.model_type} is an encoder model", expected="a model that generates text", remedy=remedy
+        )
+
+
+def output_layer(model: Any) -> Any:
+    """Return the linear layer that computes a classifier's logits."""
+    return [layer for layer in model.modules() if isinstance(layer, nn.Linear)][-1]
+
+
+def scale_output(model: Any, factor: float, offset: float) -> None:
+    """Change a model's last layer so that each output y becomes `factor * y + offset`. An offset needs a bias."""
+    layer = output_layer(model)
+    with torch.no_grad():
+        layer.weight.mul_(factor)
+        if layer.bias is not None:
+            layer.bias.mul_(factor).add_(offset)
+
+
+def choose_lora_rank(model: Any) -> int:
+    """Return the LoRA rank for a pretrained model, or 0 if it is small or mostly convolutional."""
+
+    def weights_in(*kinds: type[nn.Module]) -> int:
+        layers = [layer for layer in model.base_model.modules() if isinstance(layer, kinds)]
+        return sum(each.numel() for layer in layers for each in layer.parameters())
+
+    if model.num_parameters() <= SMALL_MODEL or weights_in(nn.Linear, Conv1D) <= weights_in(nn.Conv2d):
+        return 0
+    return DEFAULT_LORA_RANK
+
+
+def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
+    """Freeze what a job does not train, add its adapters, and return the model to train.
+
+    LoRA (Hu et al. 2021, arXiv 2106.09685) adapts every linear layer of the backbone with alpha = 2 * rank. A
+    classifier's head, including its pooler, is always trained. Whatever is trained becomes float32.
+
+    Args:
+        model: A transformers model; modified in place.
+        recipe: The sponsor's choice of LoRA or the head alone.
+
+    Raises:
+        UnsupportedModelError: The model has no layer that LoRA can adapt.
+    """
+    backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+    head = [each for each in model.parameters() if each not in backbone]
+    if recipe.lora:
+        if recipe.task.generates:
+            head = []
+        model = _add_lora(model, backbone, recipe.lora)
+        if recipe.trained_tokens:
+            with library_errors("train the special tokens", "pass --lora 0"):
+                token_rows.make_trainable(model, recipe.trained_tokens)
+    elif recipe.head_only:
+        model.requires_grad_(False)
+    for parameter in head:
+        parameter.requires_grad_(True)
+    for parameter in model.parameters():
+        # torch's convolutions refuse a 16-bit bias beside float32 activations.
+        if parameter.requires_grad or parameter.dim() < 2:
+            parameter.data = parameter.data.float()
+    return model
+
+
+def name_without_adapters(name: str) -> str:
+    """Return the name that a tensor of a LoRA model had before `select_trainable`."""
+    return name.removeprefix("base_model.model.").replace(".base_layer.", ".")
+
+
+def _add_lora(model: Any, backbone: set[nn.Parameter], rank: int) -> nn.Module:
+    import peft  # takes seconds
+
+    output = model.get_output_embeddings()  # may be tied to the backbone's embeddings
+    used = set(getattr(model.base_model, "language_model", model).modules())  # a text reaches no vision tower
+    layers = {
+        name: layer
+        for name, layer in model.named_modules()
+        if layer in used and _takes_adapter(model, name, layer) and layer.weight in backbone and layer is not output
+    }
+    if not layers:
+        raise UnsupportedModelError("the model has no linear layers for LoRA", remedy="pass --lora 0 or --head-only")
+    transposed = any(isinstance(layer, Conv1D) for layer in layers.values())
+    with library_errors("add LoRA adapters", "pass --lora 0 or --head-only"):
+        settings = peft.LoraConfig(r=rank, lora_alpha=2 * rank, target_modules=list(layers), fan_in_fan_out=transposed)
+        adapted: nn.Module = peft.get_peft_model(model, settings)
+    return adapted
+
+
+def _takes_adapter(model: Any, name: str, layer: nn.Module) -> bool:
+    """Return whether a layer is linear, and is always called. Code that only reads its weight would skip an adapter."""
+    owner_name, _, role = name.rpartition(".")
+    owner = model.get_submodule(owner_name)
+    # The fused kernels of state-space layers read these weights, and peft refuses some of them for that reason.
+    is_state_space = hasattr(owner, "A_log") and hasattr(owner, "D")
+    if (is_state_space or isinstance(owner, nn.MultiheadAttention)) and role in ("dt_proj", "out_proj"):
+        return False
+    return isinstance(layer, nn.Linear | Conv1D)

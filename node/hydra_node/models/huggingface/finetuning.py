@@ -1,0 +1,209 @@
+"""The draft of a job that trains a transformers model."""
+
+import math
+import pkgutil
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from hydra_node.compute import pretrained
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models import phones
+from hydra_node.models.draft import Draft, count_trainable, store_samples
+from hydra_node.models.huggingface import base_model, tasks
+from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.hyperparameters import (
+    finetuning_defaults,
+    pretraining_defaults,
+    rows_needed,
+    schedule,
+    validation_size,
+)
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
+from hydra_node.models.recipe import Task, TransformersRecipe
+from hydra_node.models.splitting import EncodedRow, split_rows
+from hydra_node.system import filesystem
+from hydra_node.system.terminal import pluralize
+
+PROGRESS_SECONDS = 10.0
+_READ_ROWS = 32
+
+
+def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: TrainingOptions, note: Note) -> Draft:
+    """Load a model, give it a head for its task, and store the preprocessed rows that the job needs.
+
+    The model trains in eval mode: dropout is off, and batch normalization keeps its statistics.
+
+    Args:
+        ipfs: The sponsor's node.
+        source: A folder or a hub name.
+        data: The source dataset.
+        options: The sponsor's choices.
+        note: Receives progress, decisions and changes to the data.
+
+    Raises:
+        InvalidRequestError: The data does not suit the task, or a row is invalid.
+        UnsupportedModelError: The model cannot be loaded or does not support the task.
+    """
+    folder, origin = base_model.locate(source, note, allow_untrained=True)
+    from_scratch = base_model.is_untrained(folder)
+    task = options.task or _infer_task(data.columns, base_model.read_config(folder))
+    note(f"task: {task}" + ("" if options.task else " (inferred from the columns; see --task)"))
+    _check_options(options, task, from_scratch)
+
+    # Load the model with a head for the task, and decide which weights to train.
+    model = base_model.load(folder, task, _output_names(task, data.columns), options.seed, note)
+    if options.lora is None and not options.head_only and not from_scratch:
+        rank = base_model.choose_lora_rank(model)
+        options = replace(options, lora=min(rank, phones.LORA_RANK) if options.browsers else rank)
+        if options.lora:
+            note(f"training LoRA adapters of rank {options.lora}, to save traffic (--lora 0 trains all weights)")
+    width = getattr(model.config.get_text_config(), "hidden_size", 768)
+    defaults = pretraining_defaults(width) if from_scratch else finetuning_defaults(task, options, width)
+
+    # Turn as many rows as the job will read into samples.
+    preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
+    with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
+        feeds = preprocessor.prepare()
+    held_out_rows = validation_size(options, defaults, len(data))
+    rows = held_out_rows + rows_needed(options, defaults, len(data) - held_out_rows)
+
+    def wanted(samples: int) -> int:  # a row may give many, or none
+        if rows == len(data):
+            return validation_size(options, defaults, samples)
+        return min(math.ceil(held_out_rows * samples / rows), samples - 1)
+
+    with split_rows(_encode_rows(preprocessor, data, rows), wanted, options, note) as split:
+        dataset, lengths = store_samples(ipfs, feeds, split.samples, data.license_name)
+    if rows < len(data) and options.epochs:
+        options = replace(options, epochs=1)  # of the rows that were kept
+
+    # Keep what an export needs, and then add the adapters.
+    files = _export_files(model, preprocessor)
+    tokens = preprocessor.special_targets() if options.lora else ()
+    if tokens:
+        note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
+    dtype = base_model.checkpoint_dtype(folder)
+    recipe = TransformersRecipe(
+        task,
+        options.lora or 0,
+        options.head_only,
+        preprocessor.output_scaling,
+        tokens,
+        dtype,
+        data.used_columns(),
+        options.max_length,
+    )
+    with seeded(options.seed):
+        module = base_model.select_trainable(model, recipe).eval()
+    method = "from scratch" if from_scratch else recipe.describe()
+    return Draft(
+        module=module,
+        loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
+        dataset=dataset,
+        feeds=feeds,
+        schedule=schedule(options, defaults, split.size, split.held_out, count_trainable(module)),
+        provenance={**origin, "description": f"{task}, {method}", "dataset": str(data.cid)},
+        recipe=recipe,
+        lengths=lengths,
+        targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
+        files=files,
+        max_lr=0.0 if options.lr else defaults.short_job_lr,
+    )
+
+
+def preprocessor_of(task: Task) -> type[Preprocessor]:
+    """Return the class that turns a task's rows into samples."""
+    task_class: type[Preprocessor] = pkgutil.resolve_name(f"{tasks.__name__}.{task.traits.preprocessor}")
+    return task_class
+
+
+def _infer_task(columns: Sequence[Column], config: Any) -> Task:
+    """Return the task that a dataset's columns suggest. Without a label, it depends on the model."""
+    if any(column.kind == "image" for column in with_role(columns, "input")):
+        return Task.IMAGE_CLASSIFICATION
+    label_kinds = [column.kind for column in with_role(columns, "label")]
+    for task in Task:
+        if task.traits.label_kind in label_kinds:
+            return task
+    return Task.SEQ2SEQ if config.is_encoder_decoder else Task.CAUSAL_LM
+
+
+def _output_names(task: Task, columns: Sequence[Column]) -> tuple[str, ...]:
+    """Return the names of a head's outputs; none for a task that generates text. Raises InvalidRequestError."""
+    kind = task.traits.label_kind
+    if kind is None:
+        return ()
+    if kind == "number":
+        return (label_column(columns, kind).name,)
+    return class_names(columns, kind)
+
+
+def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> None:
+    has_images = task is Task.IMAGE_CLASSIFICATION
+    if (has_images and options.max_length) or (not has_images and options.image_size):
+        raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
+    if options.head_only and task.generates:
+        raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
+    if from_scratch and (options.lora or options.head_only):
+        raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
+
+
+def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
+    """Return the files of a `save_pretrained` folder other than the weights, by name."""
+    with filesystem.scratch_folder("hydra-") as folder:
+        with pretrained.library_errors("save the model's config and processor"):
+            model.config.save_pretrained(folder)
+            if model.can_generate():
+                model.generation_config.save_pretrained(folder)
+            preprocessor.processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
+        for file in folder.glob("*.json"):  # the program's CID must not depend on the sponsor's line endings
+            file.write_bytes(file.read_bytes().replace(b"\r\n", b"\n"))
+        return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def _encode_rows(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[EncodedRow]:
+    """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
+    is_empty = True
+    for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
+        try:
+            with pretrained.library_errors("preprocess it"):
+                samples = list(preprocessor.encode(row))
+        except HydraError as error:
+            remedy = error.remedy or "correct or remove the row"
+            raise InvalidRequestError(
+                f"row {index + 1:,}: {error.what}", expected=error.expected, remedy=remedy
+            ) from error
+        if samples:
+            is_empty = False
+            numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
+            yield EncodedRow(numbered, preprocessor.fingerprints(samples))
+    for change, rows in preprocessor.changes.items():
+        preprocessor.note(f"{pluralize(rows, 'row')} {change}")
+    if is_empty:
+        raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
+
+
+def _random_rows(data: sharded.Dataset, count: int, seed: int, note: Note) -> Iterator[tuple[int, Row]]:
+    chosen = np.arange(count)
+    if count < len(data):
+        note(f"the job is shorter than one epoch: using a random {count:,} of the {len(data):,} rows")
+        order = Sampler(seed, len(data))
+        for part in np.array_split(chosen, count // 65_536 + 1):
+            part[:] = order.permute(part)
+        chosen.sort()
+    reported = time.monotonic()
+    for start in range(0, count, _READ_ROWS):
+        indices = chosen[start : start + _READ_ROWS].tolist()
+        yield from zip(indices, data.take(indices), strict=True)
+        if time.monotonic() > reported + PROGRESS_SECONDS:
+            note(f"preprocessed {start:,} of {count:,} rows")
+            reported = time.monotonic()

@@ -1,0 +1,285 @@
+"""Turn the tensors of a job back into a folder that transformers loads, with data but no code or paths of a sponsor.
+
+The model is never in memory. transformers and peft build a skeleton, whose weights take no space. It shows that the
+tensors match the config, and which adapter belongs to which of them. Each tensor is then read, merged and written.
+"""
+
+import json
+import logging
+import math
+import re
+import shutil
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Self
+
+import safetensors
+import tokenizers
+import torch
+from torch import Tensor
+
+from hydra_node.compute import pretrained
+from hydra_node.compute.engine import serialization
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, widen
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.huggingface import base_model, chat_format
+from hydra_node.models.recipe import (
+    ADAPTER_FILE,
+    ADAPTER_FOLDER,
+    ORIGINAL_TEMPLATE_FILE,
+    ORIGINAL_TOOLS_FILE,
+    SCALES_PREFIX,
+    SETTINGS,
+    TEMPLATE_FILE,
+    UNROUNDED_FOLDER,
+    VOCABULARIES,
+    WEIGHTS_FILE,
+    TransformersRecipe,
+)
+
+_ADAPTER_NAME = "default"
+_PEFT_PREFIX = "base_model.model."
+# Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
+_TEXT_SETTING = re.compile(
+    r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
+    r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split|(src|tgt)_lang|prepend_scheme"
+    r"|data_format|stop_strings|transformers_version"
+)
+# A number would be taken for a file descriptor, or select a way of decoding whose code comes from the hub.
+_NEVER_KEPT = re.compile(
+    r".*_files?|vocab|merges|init_inputs|auto_map|trust_remote_code"
+    r"|penalty_alpha|dola_layers|num_beam_groups|force_words_ids|constraints"
+)
+_log = logging.getLogger(__name__)
+
+
+def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path) -> None:
+    """Write a model, with any adapters merged, and its tokenizer or image processor. Call it in a sandbox.
+
+    The adapters are also written alone, in peft's format, into the subfolder ADAPTER_FOLDER. If all weights
+    were trained and are rounded to 16 bits, the subfolder UNROUNDED_FOLDER holds them in float32.
+
+    Args:
+        recipe: The job's task and adapters.
+        files: The config and the processor's files, by name. The sponsor may be anyone, so none is trusted.
+        tensors: A safetensors file with the parameters and buffers of the module that the sponsor traced.
+            An int8 tensor has its scales under SCALES_PREFIX and its name.
+        folder: An existing folder.
+
+    Raises:
+        UnsupportedModelError: The config is invalid or does not match the tensors.
+    """
+    if "config.json" not in files:
+        raise UnsupportedModelError("the job's program has no config.json")
+    config = pretrained.parse_config(files.pop("config.json"))
+    with pretrained.library_errors("save the model"), torch.no_grad():
+        model = _Model.build(recipe, config, tensors)
+        if recipe.output_scaling:
+            model.scale_output(*recipe.output_scaling)
+        if recipe.lora:
+            model.add_adapters()
+            model.save_adapters(folder / ADAPTER_FOLDER)
+        if recipe.needs_unrounded_copy:
+            model.save(folder / UNROUNDED_FOLDER, torch.float32)
+        model.save(folder, getattr(torch, recipe.dtype))
+        if model.skeleton.can_generate():
+            model.skeleton.generation_config.save_pretrained(folder)
+    for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
+        files.setdefault(file.name, file.read_bytes())
+    with pretrained.library_errors("save the tokenizer or image processor"):
+        _save_processor(files, folder)
+    if recipe.needs_unrounded_copy:
+        for file in folder.glob("generation_config.json"):  # only now that it is harmless
+            shutil.copyfile(file, folder / UNROUNDED_FOLDER / file.name)
+
+
+@dataclass
+class _Model:
+    """A transformers model whose weights stay in a file until they are asked for.
+
+    Attributes:
+        recipe: The job's task and adapters.
+        file: The tensors of the traced module.
+        stored_names: The name in `file` of each tensor. Elsewhere, names are those of the model without adapters.
+        skeleton: The model, with placeholders for its weights.
+        placeholders: Its tensors that a checkpoint holds. Tied ones appear once.
+        scaled: The output layer's tensors, if they were scaled.
+        adapted: peft's wrapper of the skeleton, once there is one.
+    """
+
+    recipe: TransformersRecipe
+    file: Path
+    stored_names: Mapping[str, str]
+    skeleton: Any
+    placeholders: Mapping[str, Tensor]
+    scaled: dict[str, Tensor] = field(default_factory=dict)
+    adapted: Any = None
+
+    @classmethod
+    def build(cls, recipe: TransformersRecipe, config: Any, file: Path) -> Self:
+        """Build the skeleton. Raises UnsupportedModelError unless `file` has all of its tensors in the right shapes."""
+        with safetensors.safe_open(file, "pt") as opened:
+            names = opened.keys()
+            shapes = {name: opened.get_slice(name).get_shape() for name in names if not name.startswith(SCALES_PREFIX)}
+        stored_names = {name: name for name in shapes}
+        if recipe.lora:
+            stored_names = {base_model.name_without_adapters(name): name for name in shapes if ".lora_" not in name}
+        # Each repeats one number. They differ, because transformers would tie equal weights if the config said so.
+        empty = {
+            name: torch.tensor(float(number)).expand(shapes[stored])
+            for number, (name, stored) in enumerate(stored_names.items())
+        }
+        size = sum(map(math.prod, shapes.values()))
+        skeleton = pretrained.build(base_model.architecture(recipe.task, config), config, empty, size)
+        state = skeleton.state_dict(keep_vars=True)
+        placeholders = {name: tensor for name, tensor in state.items() if name in stored_names}
+        placeholders |= dict(skeleton.named_parameters())
+        return cls(recipe, file, stored_names, skeleton, placeholders)
+
+    def scale_output(self, factor: float, offset: float) -> None:
+        """Change the last layer so that each output y becomes `factor * y + offset`."""
+        own = set(base_model.output_layer(self.skeleton).parameters())
+        self.scaled = {name: each for name, each in self.placeholders.items() if each in own}
+        for name, parameter in self.scaled.items():
+            parameter.data = self._read(self.stored_names[name]).float()
+        base_model.scale_output(self.skeleton, factor, offset)
+
+    def add_adapters(self) -> None:
+        """Add the trained adapters to the skeleton."""
+        self.adapted = base_model.select_trainable(self.skeleton, self.recipe)
+        for name, adapter in self.adapted.named_parameters():
+            if ".lora_" in name:
+                adapter.copy_(self._read(name))
+
+    def save(self, folder: Path, dtype: torch.dtype) -> None:
+        """Write the config and the merged weights, as `save_pretrained` would."""
+        config = self.skeleton.config
+        config.architectures = [type(self.skeleton).__name__]
+        for part in filter(None, (config, *(getattr(config, name) for name in config.sub_configs))):
+            # A regression is loaded in float32, because a score in 16 bits would have only two or three digits.
+            part.dtype = torch.float32 if self.scaled else dtype
+        config.save_pretrained(folder)
+
+        # A scaled output may exceed float16, and some architectures name further weights that need all 32 bits.
+        sensitive = getattr(self.skeleton, "_keep_in_fp32_modules_strict", None) or ()
+        templates = {}
+        for name, placeholder in self.placeholders.items():
+            keeps_type = name in self.scaled or any(part in name for part in sensitive)
+            is_rounded = placeholder.is_floating_point() and not keeps_type
+            templates[name] = placeholder.to("meta", dtype if is_rounded else placeholder.dtype)
+        _write_tensors(folder / WEIGHTS_FILE, templates, self._merged)
+
+    def save_adapters(self, folder: Path) -> None:
+        """Write all that was trained into a new folder, in float32, for `peft.PeftModel.from_pretrained`."""
+        settings = self.adapted.peft_config[_ADAPTER_NAME]
+        tensors = {
+            name.removeprefix(_PEFT_PREFIX).replace(f".{_ADAPTER_NAME}.", "."): adapter
+            for name, adapter in self.adapted.named_parameters()
+            if f".{_ADAPTER_NAME}." in name
+        }
+        head = {name.rpartition(".")[0] for name, each in self.placeholders.items() if each.requires_grad}
+        settings.modules_to_save = sorted(head) or None
+        tensors |= {name: self._merged(name) for name in self.placeholders if name.rpartition(".")[0] in head}
+        if self.recipe.trained_tokens:
+            # If the output layer is tied, this is the embedding, from which peft ties it again.
+            name = next(name for name, each in self.placeholders.items() if self._has_trained_rows(each))
+            layer = name.removesuffix(".weight")
+            tokens = list(self.recipe.trained_tokens)
+            settings.trainable_token_indices = {layer: tokens}
+            tensors[f"{layer}.token_adapter.trainable_tokens_delta"] = self._merged(name)[tokens]  # not differences
+        settings.inference_mode = True
+        settings.base_model_name_or_path = None
+        settings.save_pretrained(folder)
+        prefixed = {_PEFT_PREFIX + name: tensor for name, tensor in tensors.items()}
+        _write_tensors(folder / ADAPTER_FILE, prefixed, prefixed.__getitem__)
+
+    def _merged(self, name: str) -> Tensor:
+        """Return a tensor with what its adapter learned. The sum is in float32, so that it is rounded only once."""
+        if name in self.scaled:
+            return self.scaled[name]
+        tensor = self._read(self.stored_names[name])
+        if self._has_trained_rows(self.placeholders[name]):
+            tokens = torch.tensor(self.recipe.trained_tokens)
+            return tensor.float().index_add_(0, tokens, self.skeleton.get_output_embeddings().change)
+        layer = self.skeleton.get_submodule(name.rpartition(".")[0])
+        if name.endswith(".weight") and hasattr(layer, "get_delta_weight"):
+            return tensor.float().add_(layer.get_delta_weight(_ADAPTER_NAME))
+        return tensor
+
+    def _has_trained_rows(self, placeholder: Tensor) -> bool:
+        if self.adapted is None or not self.recipe.trained_tokens:
+            return False
+        return placeholder is self.skeleton.get_output_embeddings().weight
+
+    def _read(self, stored_name: str) -> Tensor:
+        # The file is opened each time, because whatever was read stays resident for as long as it is mapped.
+        with safetensors.safe_open(self.file, "pt") as opened:
+            tensor: Tensor = opened.get_tensor(stored_name)
+            if tensor.dtype is not torch.int8:
+                return tensor
+            scales = opened.get_tensor(SCALES_PREFIX + stored_name)
+        return torch.from_numpy(widen(CompactWeight(Encoding.INT8, tensor.numpy(), scales.numpy())))
+
+
+def _write_tensors(path: Path, templates: Mapping[str, Tensor], read: Callable[[str], Tensor]) -> None:
+    """Write a safetensors file, reading one tensor at a time and converting it to the type of its template."""
+    layouts = {
+        name: serialization.Layout(str(each.dtype).removeprefix("torch."), each.itemsize, tuple(each.shape))
+        for name, each in templates.items()
+    }
+    header, order = serialization.file_header(layouts, {"format": "pt"})
+    with path.open("wb") as file:
+        file.write(header)
+        for name in order:
+            file.write(read(name).detach().to(templates[name].dtype).reshape(-1).view(torch.uint8).numpy().data)
+
+
+def _save_processor(files: dict[str, bytes], folder: Path) -> None:
+    """Write the harmless part of a sponsor's `files` into `folder`, and warn of the rest."""
+    if "tokenizer.json" in files:
+        tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
+    for name, data in files.items():
+        if name in VOCABULARIES:
+            (folder / name).write_bytes(data)
+        elif name in SETTINGS:
+            settings = json.loads(data)
+            _save_chat_template(settings.pop("chat_template", None), settings, folder)
+            (folder / name).write_text(json.dumps(_harmless(name, settings), indent=2), encoding="utf-8", newline="\n")
+        else:
+            _log.warning("the export leaves out the sponsor's file %r", name[:100])
+
+
+def _harmless(file: str, settings: dict[str, Any]) -> dict[str, Any]:
+    def is_harmless(name: str, value: object) -> bool:
+        if _NEVER_KEPT.fullmatch(name):
+            return value is None
+        return bool(_TEXT_SETTING.fullmatch(name)) or not _has_text(value)
+
+    kept = {name: value for name, value in settings.items() if is_harmless(name, value)}
+    if len(kept) < len(settings):
+        _log.warning("the export leaves out of %s: %r", file, abbreviate(sorted(settings.keys() - kept.keys())))
+    return kept
+
+
+def _has_text(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(map(_has_text, value.values()))
+    if isinstance(value, list):
+        return any(map(_has_text, value))
+    return isinstance(value, str)
+
+
+def _save_chat_template(template: Any, settings: dict[str, Any], folder: Path) -> None:
+    if isinstance(template, list):  # several named ones, of which transformers chooses between these two
+        named = {each["name"]: each["template"] for each in template}
+        template = named.get("default")
+        if "tool_use" in named:
+            (folder / ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
+    if not template:
+        return
+    tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
+    (folder / TEMPLATE_FILE).write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
+    (folder / ORIGINAL_TEMPLATE_FILE).write_text(template, encoding="utf-8", newline="\n")
+    _log.warning("the exported chat template formats only plain conversations; see %s", ORIGINAL_TEMPLATE_FILE)

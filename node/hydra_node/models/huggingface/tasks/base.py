@@ -1,0 +1,103 @@
+"""What every task provides: the samples of a row, their description as graph inputs, and a loss."""
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from torch import Tensor
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.splitting import fingerprint
+
+Batch = Mapping[str, Tensor]
+
+
+@dataclass
+class Preprocessor(ABC):
+    """Converts the sponsor's rows to the samples that a task trains on. `prepare` is called first.
+
+    Attributes:
+        model: The transformers model, with its head for the task.
+        folder: Where the model came from.
+        columns: The columns of the sponsor's rows.
+        options: The sponsor's choices.
+        note: Receives decisions that the sponsor should know of.
+        processor: The tokenizer or image processor, to be saved with the model.
+        output_scaling: As in `TransformersRecipe`.
+        targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
+        changes: The number of rows that were truncated or skipped, by description.
+    """
+
+    model: Any
+    folder: Path
+    columns: Sequence[Column]
+    options: TrainingOptions
+    note: Note
+    processor: Any = None
+    output_scaling: tuple[float, float] | None = None
+    targets: int = 0
+    changes: Counter[str] = field(default_factory=Counter)
+
+    @abstractmethod
+    def prepare(self) -> list[Feed]:
+        """Load the `processor`, and describe the fields of a sample. Raises InvalidRequestError."""
+
+    @abstractmethod
+    def encode(self, row: Row) -> Iterator[Row]:
+        """Yield the samples of one row: usually one, none to skip it, or several for a long text."""
+
+    @abstractmethod
+    def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        """Return the "loss" of each sample, and optionally its numbers of "correct" predictions and "targets"."""
+
+    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        """Like `loss`, in a form that takes less memory, if the task has one."""
+        return self.loss(model, batch)
+
+    def fingerprints(self, samples: Sequence[Row]) -> list[int]:
+        """Return the `inputs` of an `EncodedRow` with these samples, by which its copies are recognized."""
+        return [fingerprint(sample["input"]) for sample in samples]
+
+    def special_targets(self) -> tuple[int, ...]:
+        """Return the special tokens that the samples so far teach the model to write."""
+        return ()
+
+    def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
+        """Return the names of the input columns of the given kinds, and report the others as ignored."""
+        inputs = with_role(self.columns, "input")
+        names = [column.name for column in inputs if column.kind in kinds]
+        if not 1 <= len(names) <= limit:
+            raise InvalidRequestError(
+                f"the data has {len(names)} {kinds[0]} inputs among {abbreviate([c.name for c in self.columns])}",
+                expected="one" if limit == 1 else "one or a pair",
+                remedy=f"name the column with --{kinds[0]}; for tables and arrays, use --model mlp",
+            )
+        others = [column.name for column in inputs if column.name not in names]
+        if others:
+            self.note(f"columns that this model does not read: {abbreviate(others)}")
+        return names
+
+    def label_feed(self) -> Feed:
+        """Describe the result of `label`."""
+        return Feed(name="label", dtype="int32", minimum=0, maximum=self.model.config.num_labels - 1)
+
+    def label(self, row: Row) -> Any:
+        """Return a row's class, or its list of classes, as the model numbers them."""
+        [column] = with_role(self.columns, "label")
+        value = required(row, column.name)
+        ids = self.model.config.label2id
+        if isinstance(value, list):
+            return [ids[column.names[index]] for index in value]
+        return ids[column.names[value]]
+
+
+def required(row: Row, column: str) -> Any:
+    """Return a value of a row. Raises InvalidRequestError if it is missing."""
+    if row[column] is None:
+        raise InvalidRequestError(f"column {column!r} has no value")
+    return row[column]

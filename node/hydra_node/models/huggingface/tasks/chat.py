@@ -1,0 +1,150 @@
+"""The tokens of a conversation, and which of them the assistant wrote, according to the model's chat template."""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple, cast
+
+from hydra_node.datasets.columns import Message
+from hydra_node.models.options import InvalidRequestError
+
+PLAIN_CHAT_TEMPLATE = (
+    "{{ bos_token or '' }}{{ 'Tools:\n' ~ tools | tojson ~ '\n' if tools }}"
+    "{% for message in messages %}{{ message.role | capitalize }}:\n"
+    "{{ '<think>' ~ message.reasoning_content ~ '</think>' if message.reasoning_content }}{{ message.content }}"
+    "{% for call in message.tool_calls or [] %}<tool_call>{{ call.function | tojson }}</tool_call>{% endfor %}"
+    "{{ eos_token if message.role == 'assistant' else '\n' }}{% endfor %}"
+    "{{ 'Assistant:\n' if add_generation_prompt }}"
+)
+"""For training a base model, which has no chat template, on conversations."""
+PROBE = "\N{SECTION SIGN}hydra0probe"
+"""A text that is put into a message to see where a template writes it."""
+_GENERATION_TAG = re.compile(r"\{%[-+]?\s*generation\s*[-+]?%\}")
+
+
+class MaskedTokens(NamedTuple):
+    """Token IDs, and whether each counts toward the loss."""
+
+    ids: list[int]
+    is_target: list[bool]
+
+
+@dataclass(frozen=True)
+class Conversation:
+    """Messages that end with a response, the JSON schemas of the `tools` on offer, and a transformers tokenizer.
+
+    The first `context` messages are a prompt. Its responses, such as a wrong answer to correct, are not targets.
+    """
+
+    tokenizer: Any
+    messages: Sequence[Message]
+    tools: list[Any] | None = None
+    context: int = 0
+
+    def text(self, **options: bool) -> str:
+        """Return what the template writes, given further `options` of `apply_chat_template`."""
+        return str(self._apply(tokenize=False, **options))
+
+    def ids(self, **options: bool) -> list[int]:
+        """Like `text`, but return token IDs."""
+        return list(self._apply(return_dict=False, **options))
+
+    def first(self, count: int) -> "Conversation":
+        """Return the conversation of the first `count` messages."""
+        return replace(self, messages=self.messages[:count])
+
+    def encode(self) -> Iterator[MaskedTokens]:
+        """Yield sequences in which each response is a target once. The last one is the whole conversation."""
+        if self._marks_responses():
+            encoded = self._apply(return_dict=True, return_assistant_tokens_mask=True)
+            marked = MaskedTokens(encoded["input_ids"], list(map(bool, encoded["assistant_masks"])))
+            yield self._without_context(marked)
+            return
+        whole = self.ids()
+        is_target = [False] * len(whole)
+        for turn in response_indices(self.messages, self.context):
+            ids = self.first(turn + 1).ids()
+            start = self._response_start(turn, ids)
+            response = [True] * (len(ids) - start)
+            if whole[: len(ids)] == ids:
+                is_target[start : len(ids)] = response
+            else:
+                # Some templates rewrite earlier turns, such as by removing their reasoning. The model must learn
+                # each turn in the form in which it has to write it.
+                yield MaskedTokens(ids, [False] * start + response)
+        yield MaskedTokens(whole, is_target)
+
+    def find_omissions(self) -> set[str]:
+        """Return descriptions of the parts that the template leaves out. Templates ignore what they do not know.
+
+        Raises:
+            InvalidRequestError: It leaves out a tool call, so the model would learn to answer with nothing.
+        """
+        omitted = set()
+        if self.tools and self.text() == replace(self, tools=None).text():
+            omitted.add("a list of tools")
+        for index, message in enumerate(self.messages):
+            if "tool_calls" in message:
+                *earlier, last = message["tool_calls"]  # some templates write only the first
+                renamed = last | {"function": last["function"] | {"name": PROBE}}
+                if not self._depends_on(index, tool_calls=[*earlier, renamed]):
+                    raise InvalidRequestError(
+                        "the model's chat template leaves out a tool call",
+                        remedy="choose a --model whose template supports tools, or one without a template",
+                    )
+            if "reasoning_content" in message and not self._depends_on(index, reasoning_content=PROBE):
+                omitted.add("reasoning")
+            if "name" in message and message["role"] != "tool" and not self._depends_on(index, name=PROBE):
+                omitted.add("a speaker's name")
+            if message["role"] not in ("user", "assistant") and not self._depends_on(index, content=PROBE):
+                omitted.add("a system, tool or other message")
+        return omitted
+
+    def _without_context(self, marked: MaskedTokens) -> MaskedTokens:
+        """Unmark the responses that precede the first one after the context."""
+        turn = response_indices(self.messages, self.context)[0]
+        if turn == response_indices(self.messages)[0]:
+            return marked
+        # Changing that response shows where it is, even if the template rewrites the turns before it.
+        changed = [*self.messages[:turn], Message(role="assistant", content=PROBE), *self.messages[turn + 1 :]]
+        start = _common_length(replace(self, messages=changed).ids(), marked.ids)
+        while start and marked.is_target[start - 1]:
+            start -= 1
+        return MaskedTokens(marked.ids, [False] * start + marked.is_target[start:])
+
+    def _depends_on(self, index: int, **changes: Any) -> bool:
+        """Return whether changing a message changes the first sequence of `encode` that should contain it."""
+        end = len(self.messages)
+        if not self._marks_responses():
+            end = 1 + response_indices(self.messages, max(index, self.context))[0]
+        changed = list(self.messages[:end])
+        changed[index] = cast(Message, changed[index] | changes)
+        return replace(self, messages=changed).text() != self.first(end).text()
+
+    def _response_start(self, turn: int, ids: list[int]) -> int:
+        """Return where a response begins among the `ids` of the conversation that it ends."""
+        prompt = self.first(turn).ids(add_generation_prompt=True)
+        shared = _common_length(prompt, ids)
+        if shared >= len(prompt) - 1:  # the prompt's last token may have merged with the response's first
+            return shared
+        # The template rewrites the prompt once it is answered, so find its end in what precedes any answer.
+        other = replace(self, messages=[*self.messages[:turn], Message(role="assistant", content=PROBE)])
+        latest = _common_length(other.ids(), ids)
+        starts = (start for start in range(latest, shared, -1) if ids[start - 2 : start] == prompt[-2:])
+        return next(starts, latest)
+
+    def _marks_responses(self) -> bool:
+        return bool(_GENERATION_TAG.search(self.tokenizer.get_chat_template(tools=self.tools)))
+
+    def _apply(self, **options: bool) -> Any:
+        return self.tokenizer.apply_chat_template(self.messages, tools=self.tools, **options)
+
+
+def response_indices(messages: Sequence[Message], start: int = 0) -> list[int]:
+    """Return the positions, from `start` on, of the assistant's messages that follow another message."""
+    return [index for index in range(max(1, start), len(messages)) if messages[index]["role"] == "assistant"]
+
+
+def _common_length(left: list[int], right: list[int]) -> int:
+    differences = (index for index, (one, other) in enumerate(zip(left, right, strict=False)) if one != other)
+    return next(differences, min(len(left), len(right)))

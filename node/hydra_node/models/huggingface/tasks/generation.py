@@ -1,0 +1,253 @@
+"""Tasks that write text: the next token with a decoder-only model, or a text for a text with an encoder-decoder."""
+
+import itertools
+import json
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+import numpy as np
+from torch import Tensor
+from torch.nn import functional
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets.columns import Message, Row, with_role
+from hydra_node.models.draft import IGNORE_INDEX, token_loss
+from hydra_node.models.huggingface.tasks.base import Batch
+from hydra_node.models.huggingface.tasks.chat import (
+    PLAIN_CHAT_TEMPLATE,
+    PROBE,
+    Conversation,
+    MaskedTokens,
+    response_indices,
+)
+from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
+from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
+from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.recipe import MAX_TRAINED_TOKENS
+from hydra_node.models.splitting import fingerprint
+
+
+class LanguageModeling(TextPreprocessor):
+    """Tokenizes plain text, prompts with completions, or conversations. Only the responses are targets."""
+
+    def prepare(self) -> list[Feed]:
+        pair = [column.name for role in ("prompt", "completion") for column in with_role(self.columns, role)]
+        self._inputs = pair or self._select(("text", "messages"))
+        feeds = super().prepare()
+        added = self.processor.added_tokens_decoder
+        self._markers = {token: each.content for token, each in added.items() if each.content.strip()}
+        self._marker_targets = Counter[int]()
+        self._has_tool_calls = False
+        chat = any(column.kind == "messages" and column.name in self._inputs for column in self.columns)
+        if chat and not self.processor.chat_template:
+            self.note("the model has no chat template; using a plain one, which is exported with the model")
+            self.processor.chat_template = PLAIN_CHAT_TEMPLATE
+        if chat or pair:
+            layout = "the chat template" if self.processor.chat_template else "a newline (unless they have whitespace)"
+            self.note(f"prompts and responses are joined by {layout}; only responses count toward the loss")
+        self._is_plain_text = not (chat or pair)
+        if self.processor.chat_template and not self._is_plain_text:
+            self._stop_at_end_of_turn()
+        elif self.processor.eos_token_id is not None:
+            self._stop_at(self.processor.eos_token_id)
+        return feeds
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        *prompts, last = (row[name] or "" for name in self._inputs)
+        if not last:
+            self.changes["skipped because the text or response is empty"] += 1
+        elif isinstance(last, str) and not prompts:
+            yield from self._plain(last)
+        elif self.processor.chat_template:
+            yield from self._conversation(row, _messages("user", prompts), _messages("assistant", [last]))
+        else:
+            prompt = "\n\n".join(filter(None, prompts))
+            prompt += "" if prompt[-1:].isspace() or last[:1].isspace() else "\n"
+            yield from self._masked(self._tokenize_document(prompt, last))
+
+    def fingerprints(self, samples: Sequence[Row]) -> list[int]:
+        """Return those of a text's windows, or else those of the prompts, beginning with the last response's."""
+        if self._is_plain_text:
+            return super().fingerprints(samples)
+        prompts = []
+        for sample in samples:
+            is_target = np.not_equal(sample["label"], IGNORE_INDEX)
+            starts = 1 + np.flatnonzero(is_target[1:] & ~is_target[:-1])
+            prompts += [fingerprint(sample["input"][:start]) for start in starts]
+        return prompts[::-1] or super().fingerprints(samples)
+
+    def special_targets(self) -> tuple[int, ...]:
+        return tuple(sorted(token for token, _ in self._marker_targets.most_common(MAX_TRAINED_TOKENS)))
+
+    def label_feed(self) -> Feed:
+        return token_label_feed(len(self.model.get_output_embeddings().weight))
+
+    @staticmethod
+    def loss(model: Any, batch: Batch, *, for_phones: bool = False) -> dict[str, Tensor]:
+        """Return each sample's loss of predicting `label[i + 1]` from `input[: i + 1]`, summed over its targets."""
+        next_tokens = functional.pad(batch["label"][:, 1:], (0, 1), value=IGNORE_INDEX)
+        return next_token_loss(model, text_inputs(model, batch)["input_ids"], next_tokens, for_phones=for_phones)
+
+    def loss_for_phones(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        return self.loss(model, batch, for_phones=True)
+
+    def _stop_at_end_of_turn(self) -> None:
+        """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
+        messages = [Message(role="user", content="?"), Message(role="assistant", content=PROBE)]
+        probe = Conversation(self.processor, messages)
+        _, found, ending = probe.text().rpartition(PROBE)
+        tokens = self.processor(ending, add_special_tokens=False)["input_ids"] if found else []
+        [encoded] = probe.encode()
+        targets = set(itertools.compress(encoded.ids, encoded.is_target))
+        markers = [token for token in tokens if token in self._markers and token in targets]
+        if markers:
+            self._stop_at(markers[0])
+        else:
+            self.note("WARNING: the chat template's responses end with no special token, so the model may never stop")
+
+    def _stop_after_tool_calls(self, conversation: Conversation) -> None:
+        """Some templates end a call with a token of its own, after which the model must wait for the result."""
+        calls = [index for index, message in enumerate(conversation.messages) if "tool_calls" in message]
+        if not calls or self._has_tool_calls:
+            return
+        self._has_tool_calls = True
+        self.note("to call tools, the exported model needs the original chat template, which is saved beside it")
+        text = conversation.first(calls[0] + 1).text().rstrip()
+        last = self.processor(text, add_special_tokens=False)["input_ids"][-1]
+        if last in self._markers and self.processor.added_tokens_decoder[last].special:
+            self._stop_at(last)
+
+    def _stop_at(self, token: int) -> None:
+        generation = self.model.generation_config
+        stops = [] if generation.eos_token_id is None else np.ravel(generation.eos_token_id).tolist()
+        if token not in stops:
+            generation.eos_token_id = [*stops, token]
+            self.note(f"the exported model also stops at {self.processor.decode([token])!r}, which ends a response")
+
+    def _tokenize_document(self, prompt: str, response: str) -> MaskedTokens:
+        """Tokenize a text without a template. It gets the BOS and EOS tokens that it does not spell out itself."""
+        text = prompt + response
+        end = self.processor.eos_token or ""
+        if not text.rstrip().endswith(end):
+            text += end
+        encoded = self.processor(text, return_special_tokens_mask=True, return_offsets_mapping=bool(prompt))
+        # The mask marks what the tokenizer has added. Whatever it appends would follow the EOS token.
+        written = [index for index, is_added in enumerate(encoded["special_tokens_mask"]) if not is_added]
+        if not written:
+            return MaskedTokens([], [])
+        ids = [encoded["input_ids"][index] for index in written]
+        is_target = [not prompt or encoded["offset_mapping"][index][1] > len(prompt) for index in written]
+        opening = encoded["input_ids"][: written[0]]
+        if opening and text.lstrip().startswith(self.processor.decode(opening)):
+            opening = []
+        return MaskedTokens(opening + ids, [False] * len(opening) + is_target)
+
+    def _plain(self, text: str) -> Iterator[Row]:
+        ids = self._tokenize_document("", text).ids
+        # Windows overlap by one token, so that every token but the first is a target exactly once.
+        for start in range(0, len(ids) - 1, self._max_length - 1):
+            window = ids[start : start + self._max_length]
+            self._count_targets(window[1:])
+            yield self._sample(window, window)
+
+    def _conversation(self, row: Row, prompt: list[Message], completion: list[Message]) -> Iterator[Row]:
+        messages = [*prompt, *completion]
+        context = {column.role: row[column.name] for column in self.columns}
+        system = Message(role="system", content=context.get("system") or "")
+        if system["content"] and messages[0] != system:
+            messages = [system, *messages]
+        prompt_length = len(messages) - len(completion)
+        turns = response_indices(messages, prompt_length)
+        if not turns:
+            self.changes["skipped because no assistant message follows a prompt"] += 1
+            return
+        tools = json.loads(context["tools"]) if context.get("tools") else None
+        conversation = Conversation(self.processor, messages[: turns[-1] + 1], tools, prompt_length)
+        for part in sorted(conversation.find_omissions()):
+            self.changes[f"with {part} that the model's chat template leaves out"] += 1
+        self._stop_after_tool_calls(conversation)
+        for tokens in conversation.encode():
+            if not any(tokens.is_target):
+                raise InvalidRequestError("the model's chat template marks no token as part of the response")
+            yield from self._masked(tokens)
+
+    def _masked(self, tokens: MaskedTokens) -> Iterator[Row]:
+        """Yield the sample of a sequence, unless truncation leaves it no target."""
+        ids = tokens.ids[: self._max_length]
+        labels = [token if is_target else IGNORE_INDEX for token, is_target in zip(ids, tokens.is_target, strict=False)]
+        targets = [label for label in labels[1:] if label != IGNORE_INDEX]
+        if not targets:
+            self.changes[f"skipped because the prompt fills all {self._max_length} tokens (see --max-length)"] += 1
+            return
+        if len(ids) < len(tokens.ids):
+            self.changes[self._truncated] += 1
+        self._count_targets(targets)
+        yield self._sample(ids, labels)
+
+    def _count_targets(self, targets: list[int]) -> None:
+        self.targets += len(targets)
+        self._marker_targets.update(token for token in targets if token in self._markers)
+
+
+def _messages(role: str, values: Sequence[Any]) -> list[Message]:
+    """Return the conversations among `values`, followed by one message with the texts among them."""
+    messages = [message for value in values if isinstance(value, list) for message in value]
+    texts = [value for value in values if isinstance(value, str)]
+    return messages + ([{"role": role, "content": "\n\n".join(filter(None, texts))}] if texts else [])
+
+
+class SequenceToSequence(TextPreprocessor):
+    """Tokenizes the prompt for the encoder, and the completion for the decoder."""
+
+    def prepare(self) -> list[Feed]:
+        self._prompts = with_role(self.columns, "prompt")
+        completions = with_role(self.columns, "completion")
+        if not self._prompts or not completions or any(each.kind != "text" for each in self._prompts + completions):
+            raise InvalidRequestError(
+                "an encoder-decoder model needs a source text and a target text",
+                remedy="name the columns with --prompt and --completion, or choose a decoder-only --model",
+            )
+        self._completion = completions[0].name
+        self._longest_target = 0
+        feeds = super().prepare()
+        self._added_ids = self.processor("")["input_ids"]
+        return feeds
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        source = "\n\n".join(row[column.name] for column in self._prompts if row[column.name])
+        target = row[self._completion]
+        if not source or not target:
+            self.changes["skipped because the source or target is empty"] += 1
+            return
+        ids = self._tokenize(self._without_added_tokens(source))["input_ids"]
+        labels = self.processor(text_target=self._without_added_tokens(target))["input_ids"]
+        end = self.processor.eos_token_id
+        if end is not None and end not in labels:
+            labels.append(end)  # or the model would never stop
+        if len(labels) > self._max_length:
+            self.changes[f"with a target {self._truncated}"] += 1
+            labels = labels[: self._max_length]
+        if self.processor.unk_token_id in labels[:-1]:
+            self.changes["with characters in the target that this model's vocabulary lacks"] += 1
+        self.targets += len(labels)
+        self._longest_target = max(self._longest_target, len(labels))
+        yield self._sample(ids, labels)
+
+    def label_feed(self) -> Feed:
+        return token_label_feed(len(self.model.get_output_embeddings().weight))
+
+    def _without_added_tokens(self, text: str) -> str:
+        """Remove a BOS or EOS token that a text spells out, if the tokenizer adds it anyway."""
+        if self.processor.bos_token_id in self._added_ids:
+            text = text.removeprefix(self.processor.bos_token)
+        if self.processor.eos_token_id in self._added_ids:
+            text = text.removesuffix(self.processor.eos_token)
+        return text
+
+    def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
+        # Both sequences arrive padded to one length, but a summary is much shorter than its source.
+        labels = batch["label"][:, : self._longest_target].contiguous()
+        # Each architecture derives the decoder's input from the labels in its own way.
+        logits = model(**text_inputs(model, batch), labels=labels, use_cache=False).logits
+        return token_loss(logits, labels)

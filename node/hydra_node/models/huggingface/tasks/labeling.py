@@ -1,0 +1,152 @@
+"""Tasks that label a text: with a class, several classes, a number, or a tag for each word."""
+
+import math
+from collections.abc import Iterator
+from typing import Any
+
+import numpy as np
+from torch import Tensor, nn
+from torch.nn import functional
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets.columns import Row, with_role
+from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.tasks.base import Batch, required
+from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
+from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.recipe import Task
+
+
+class TextClassification(TextPreprocessor):
+    """One class for a text or a pair of texts."""
+
+    def prepare(self) -> list[Feed]:
+        self._inputs = self._select(("text",), limit=2)
+        feeds = super().prepare()
+        if self.processor.pad_token is None:
+            raise InvalidRequestError(
+                f"the tokenizer in {self.folder} has no padding or end-of-sequence token",
+                remedy="set tokenizer.pad_token and save it again",
+            )
+        # Decoders classify the last token before the padding.
+        for config in (self.model.config, self.model.config.get_text_config()):
+            config.pad_token_id = self.processor.pad_token_id
+        # Some models are told to which text of a pair each token belongs.
+        probe = self.processor(*["a"] * len(self._inputs))
+        self._segments = 1 + max(probe.get("token_type_ids", [0]))
+        if self._segments > 1:
+            segments = getattr(self.model.config, "type_vocab_size", 0) or self._segments
+            feeds.append(Feed(name="segment", dtype="int32", minimum=0, maximum=segments - 1, padding=0))
+        return feeds
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        texts = [row[name] or "" for name in self._inputs]
+        encoded = self._tokenize(*texts)
+        if not any(texts) or not encoded["input_ids"]:
+            self.changes["skipped because the text is empty"] += 1
+            return
+        sample = self._sample(encoded["input_ids"], self.label(row))
+        if self._segments > 1:
+            sample["segment"] = encoded["token_type_ids"]
+        yield sample
+
+    @staticmethod
+    def logits(model: Any, batch: Batch) -> Any:
+        """Return each sample's score for each class, of shape (B, classes)."""
+        return model(**text_inputs(model, batch)).logits
+
+    @staticmethod
+    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
+        return classification_loss(TextClassification.logits(model, batch), batch["label"])
+
+
+class MultiLabel(TextClassification):
+    """A 0 or a 1 for every class. A sample is correct only if every class is."""
+
+    def prepare(self) -> list[Feed]:
+        bias = base_model.output_layer(self.model).bias
+        if bias is not None and not bias.any():
+            # A new head would spend most of a short job on learning that few classes apply (arXiv 1708.02002, 3.3).
+            nn.init.constant_(bias, -math.log(len(bias) - 1))
+        return super().prepare()
+
+    def label_feed(self) -> Feed:
+        return Feed(name="label", dtype="float32", shape=(self.model.config.num_labels,))
+
+    def label(self, row: Row) -> Any:
+        applies = np.zeros(self.model.config.num_labels, np.uint8)
+        applies[super().label(row)] = 1
+        return applies
+
+    @staticmethod
+    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
+        logits = model(**text_inputs(model, batch)).logits
+        losses = functional.binary_cross_entropy_with_logits(logits, batch["label"], reduction="none")
+        mistakes = ((logits > 0).float() != batch["label"]).float().sum(dim=1)
+        return {"loss": losses.mean(dim=1), "correct": (mistakes == 0).float()}
+
+
+class Regression(TextClassification):
+    """A number. It is standardized, so that one learning rate suits ratings and prices; the export undoes that."""
+
+    output_scaling: tuple[float, float]
+
+    def prepare(self) -> list[Feed]:
+        [self._column] = with_role(self.columns, "label")
+        scale, offset = self._column.scale, self._column.mean
+        if base_model.output_layer(self.model).bias is None:
+            scale, offset = math.hypot(scale, offset), 0.0  # the exported head could not add the mean back
+        self.output_scaling = scale, offset
+        if base_model.has_head(self.folder, Task.REGRESSION, [self._column.name]):
+            base_model.scale_output(self.model, 1 / scale, -offset / scale)
+        self.note(f"the loss measures {self._column.name!r} in units of {scale:.4g}")
+        return super().prepare()
+
+    def label_feed(self) -> Feed:
+        return Feed(name="label", dtype="float32")
+
+    def label(self, row: Row) -> Any:
+        scale, offset = self.output_scaling
+        return (required(row, self._column.name) - offset) / scale
+
+    @staticmethod
+    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
+        error = model(**text_inputs(model, batch)).logits[:, 0] - batch["label"]
+        return {"loss": error * error}
+
+
+class Tagging(TextPreprocessor):
+    """A tag for the first token of each word. The words are joined by spaces, as a pipeline will see them."""
+
+    def prepare(self) -> list[Feed]:
+        [self._words] = self._select(("words",))
+        return super().prepare()
+
+    def label_feed(self) -> Feed:
+        return token_label_feed(self.model.config.num_labels)
+
+    def encode(self, row: Row) -> Iterator[Row]:
+        words = required(row, self._words)
+        encoded = self._tokenize(" ".join(words))
+        labels = np.full(len(encoded["input_ids"]), IGNORE_INDEX, np.int32)
+        start = 0
+        for word, tag in zip(words, self.label(row), strict=True):
+            tokens = map(encoded.char_to_token, range(start, start + len(word)))
+            first = next((token for token in tokens if token is not None), None)
+            if first is not None:
+                labels[first] = tag
+            start += len(word) + 1
+
+        tagged = int((labels != IGNORE_INDEX).sum())
+        if not tagged:
+            self.changes["skipped because the text is empty"] += 1
+            return
+        if tagged < len(words):
+            self.changes["with words that have no token, whose tags are left out"] += 1
+        self.targets += tagged
+        yield self._sample(encoded["input_ids"], labels)
+
+    @staticmethod
+    def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
+        return token_loss(model(**text_inputs(model, batch)).logits, batch["label"])

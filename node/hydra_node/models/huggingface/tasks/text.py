@@ -1,0 +1,124 @@
+"""The tokenizer and the model inputs that all tasks on texts share."""
+
+import json
+import os
+from pathlib import Path
+from typing import Any
+
+import tokenizers
+import transformers
+from torch import Tensor
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.datasets.columns import Row
+from hydra_node.models.draft import IGNORE_INDEX
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor
+from hydra_node.models.options import InvalidRequestError
+
+DEFAULT_MAX_LENGTH = 1024
+_NO_LIMIT = 1 << 24
+PADDING = -1
+"""Marks padding among token IDs, since a model's own padding token may also occur in the text."""
+
+
+class TextPreprocessor(Preprocessor):
+    """A task whose samples have the tokens `input`."""
+
+    def prepare(self) -> list[Feed]:
+        self.processor = tokenizer = self._load_tokenizer()
+        if tokenizer.pad_token is None:
+            tokenizer.pad_token = tokenizer.eos_token
+        limit = min(tokenizer.model_max_length, _longest_text(self.model.config.get_text_config()))
+        self._max_length = self.options.max_length or min(limit, DEFAULT_MAX_LENGTH)
+        if self._max_length > limit:
+            raise InvalidRequestError(
+                f"--max-length {self._max_length} is too long for this {self.model.config.model_type} model",
+                expected=f"at most {limit}",
+            )
+        self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
+        self._vocabulary = self.model.get_input_embeddings().num_embeddings
+        tokens = Feed(name="input", dtype="int32", minimum=0, maximum=self._vocabulary - 1, padding=PADDING)
+        return [tokens, self.label_feed()]
+
+    def _load_tokenizer(self) -> Any:
+        folder = self.folder
+        for file in (folder / "tokenizer_config.json", folder / "special_tokens_map.json"):
+            if file.exists():
+                _refuse_outside_files(file, json.loads(file.read_bytes()))
+        has_tokenizer = any(path.name.startswith(("tokenizer", "vocab")) for path in folder.iterdir())
+        if base_model.is_untrained(folder) and not has_tokenizer:
+            self.note("the model has no tokenizer; using one token per byte, which needs a vocab_size of 257")
+            return _byte_tokenizer()
+        tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        if len(tokenizer) <= len(tokenizer.all_special_ids):
+            raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
+        return tokenizer
+
+    def _tokenize(self, *texts: str) -> Any:
+        """Tokenize a text or a pair, and count it if it has to be truncated."""
+        encoded = self.processor(*texts)
+        if len(encoded["input_ids"]) <= self._max_length:
+            return encoded
+        self.changes[self._truncated] += 1
+        return self.processor(*texts, truncation=True, max_length=self._max_length)
+
+    def _sample(self, ids: list[int], label: Any) -> Row:
+        largest = max(ids)
+        if largest >= self._vocabulary:
+            raise InvalidRequestError(
+                f"the tokenizer gives {self.processor.convert_ids_to_tokens(largest)!r} the ID {largest}",
+                expected=f"0 to {self._vocabulary - 1}, for which the model has embeddings",
+                remedy="save the model again after model.resize_token_embeddings(len(tokenizer))",
+            )
+        return {"input": ids, "label": label}
+
+
+def _longest_text(config: Any) -> int:
+    """Return the most tokens that a model can be trained on at once."""
+    limits = [getattr(config, "max_position_embeddings", None) or 0, _NO_LIMIT]
+    # LongRoPE switches all of a batch to its long factors once the padded length exceeds the original one. A short
+    # text would then be trained with other frequencies than it is read with later, depending on its neighbors.
+    rope = getattr(config, "rope_parameters", None) or {}
+    for settings in (rope, *rope.values()):  # some models have settings for each type of layer
+        if isinstance(settings, dict) and settings.get("rope_type") == "longrope":
+            limits.append(settings["original_max_position_embeddings"])
+    return min(limit for limit in limits if limit > 0)
+
+
+def token_label_feed(classes: int) -> Feed:
+    """Describe a label that has one of `classes`, or IGNORE_INDEX, for each token."""
+    return Feed(name="label", dtype="int32", minimum=IGNORE_INDEX, maximum=classes - 1, padding=IGNORE_INDEX)
+
+
+def text_inputs(model: Any, batch: Batch) -> dict[str, Tensor]:
+    """Return the arguments with which a transformers model reads a batch's tokens."""
+    is_token = batch["input"] != PADDING
+    padding_token = getattr(model.config.get_text_config(), "pad_token_id", None) or 0
+    inputs = {"input_ids": batch["input"].where(is_token, padding_token), "attention_mask": is_token.long()}
+    if "segment" in batch:
+        inputs["token_type_ids"] = batch["segment"]
+    return inputs
+
+
+def _byte_tokenizer() -> Any:
+    alphabet = sorted(tokenizers.pre_tokenizers.ByteLevel.alphabet())
+    tokenizer = tokenizers.Tokenizer(tokenizers.models.BPE({letter: n for n, letter in enumerate(alphabet)}, []))
+    tokenizer.pre_tokenizer = tokenizers.pre_tokenizers.ByteLevel(add_prefix_space=False)
+    tokenizer.decoder = tokenizers.decoders.ByteLevel()
+    return transformers.PreTrainedTokenizerFast(tokenizer_object=tokenizer, eos_token="</s>")  # noqa: S106
+
+
+def _refuse_outside_files(config: Path, value: Any) -> None:
+    """Tokenizers open paths given in many of their settings, and the job would publish the contents as a vocabulary."""
+    if isinstance(value, dict | list):
+        for each in value.values() if isinstance(value, dict) else value:
+            _refuse_outside_files(config, each)
+    elif isinstance(value, str):
+        # Unlike Path.is_file, this accepts strings that are too long for a path.
+        for path in filter(os.path.isfile, (Path(value), config.parent / value)):
+            if not path.parent.samefile(config.parent):
+                raise InvalidRequestError(
+                    f"{config} refers to {value!r}, a file outside the model's folder",
+                    remedy="remove that setting, or choose another model",
+                )

@@ -1,0 +1,80 @@
+"""The loss of a language model, a few hundred tokens at a time.
+
+Logits have a value for each token and each entry of the vocabulary: 620 MB for 1,024 tokens of Qwen, and the loss needs
+three such tensors at once. If they are computed in chunks, `recomputation` can keep all but one chunk out of memory.
+"""
+
+import contextlib
+import copy
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import torch
+from torch import Tensor, nn
+
+from hydra_node.models.draft import token_loss
+
+CHUNK_TOKENS = 256
+"""With fewer, quantizing the output layer again for each chunk would take a noticeable part of the time."""
+MAX_WHOLE_LOGITS = 1 << 24
+PHONE_DIVISOR = 2
+"""Divides both limits in a job for browsers, where the logits would otherwise take a third of a tab's memory."""
+
+
+def next_token_loss(model: Any, tokens: Tensor, targets: Tensor, *, for_phones: bool = False) -> dict[str, Tensor]:
+    """Return the `token_loss` of a causal language model.
+
+    Padding must follow each text. No token attends to later ones, so the model then needs no mask. That leaves its
+    causal mask independent of the data, which lets a trace skip the masked half of the attention.
+
+    Args:
+        model: A transformers model, possibly with adapters.
+        tokens: The input IDs (B, length).
+        targets: The token that follows each of them, or IGNORE_INDEX (B, length).
+        for_phones: Whether to use smaller chunks.
+    """
+    vocabulary = len(model.get_output_embeddings().weight)
+    divisor = PHONE_DIVISOR if for_phones else 1
+    chunk_tokens = CHUNK_TOKENS // divisor
+    if tokens.numel() <= chunk_tokens or tokens.numel() * vocabulary <= MAX_WHOLE_LOGITS // divisor:
+        return token_loss(model(input_ids=tokens, use_cache=False).logits, targets)
+
+    # Architectures scale or cap their logits in their own ways. So the model itself is called for each chunk, with a
+    # decoder that runs only once and then hands out its result piece by piece.
+    decoder = model.get_decoder()
+    run_decoder = decoder.forward
+    outputs: list[Any] = []
+    chunks: list[Tensor] = []
+
+    def next_chunk(*args: Any, **kwargs: Any) -> Any:
+        if not outputs:
+            whole = run_decoder(*args, **kwargs)
+            if not hasattr(whole, "last_hidden_state"):  # `get_decoder` found the output layer, or the model
+                return whole
+            outputs.append(whole)
+            chunks.extend(torch.split(whole.last_hidden_state.flatten(0, 1), chunk_tokens))
+        output = copy.copy(outputs[0])
+        output.last_hidden_state = chunks.pop(0).unsqueeze(0)
+        return output
+
+    scores = []
+    with _replacing_forward(decoder, next_chunk):
+        for chunk_targets in torch.split(targets.reshape(-1, 1), chunk_tokens):
+            logits = model(input_ids=tokens, use_cache=False).logits
+            if not outputs:  # this architecture calls no decoder as a whole
+                return token_loss(logits, targets)
+            scores.append(token_loss(logits.transpose(0, 1), chunk_targets))  # each token as a sample
+    return {name: torch.cat([each[name] for each in scores]).view_as(targets).sum(dim=1) for name in scores[0]}
+
+
+@contextlib.contextmanager
+def _replacing_forward(module: nn.Module, forward: Callable[..., Any]) -> Iterator[None]:
+    attributes = vars(module)
+    previous = attributes.get("forward")  # usually the class's own method, which is no entry here
+    attributes["forward"] = forward
+    try:
+        yield
+    finally:
+        del attributes["forward"]
+        if previous is not None:
+            attributes["forward"] = previous

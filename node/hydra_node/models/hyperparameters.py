@@ -1,0 +1,168 @@
+"""The batch size, number of steps and learning rate of a job whose sponsor leaves them open."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+from hydra_node.compute.spec import TrainingSpec, make
+from hydra_node.models import phones
+from hydra_node.models.options import DEFAULT_TRAINERS, InvalidRequestError, TrainingOptions, check_overrides
+from hydra_node.models.recipe import Task
+
+TRAFFIC_TARGET = 8e9
+"""Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
+AUDIT_RATE = 0.05  # unless the sponsor chooses one
+MIN_STEPS = 50
+MIN_STEPS_OF_LARGER_BATCH = 2 * MIN_STEPS
+MAX_DEFAULT_EPOCHS = 20
+MAX_DEFAULT_BATCH = 512
+
+
+@dataclass(frozen=True, slots=True)
+class Defaults:
+    """Hyperparameters for a kind of job.
+
+    `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
+    applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
+    typical L2 norm of one sample's gradient, where that is known.
+    """
+
+    epochs: float
+    batch: int
+    lr: float
+    max_validation: int
+    short_job_lr: float = 0.0
+    sample_grad_norm: float = math.inf
+
+
+FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
+
+
+def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
+    """Return the defaults for a pretrained model with hidden size `width`."""
+    if task is Task.CAUSAL_LM:
+        return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
+    if task is Task.SEQ2SEQ:
+        return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
+    if options.lora and task is not Task.IMAGE_CLASSIFICATION:
+        # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
+        return Defaults(3, 32, 5e-4, 1000, short_job_lr=min(3e-3, 1.15 / width))
+    if options.head_only or options.lora:
+        return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
+    if task is Task.IMAGE_CLASSIFICATION:
+        return Defaults(3, 32, 3e-5, 1000)
+    # Narrow text encoders need much higher rates than BERT-base's 5e-5.
+    return Defaults(3, 32, min(2e-4, 5e-5 * (768 / width) ** 2), 1000)
+
+
+def pretraining_defaults(width: int) -> Defaults:
+    """Return the defaults for a transformers model with hidden size `width` that starts from random weights."""
+    return Defaults(3, 32, min(2e-3, 0.25 / width), 500)
+
+
+def mlp_defaults(features: int) -> Defaults:
+    """Return the defaults for the built-in MLP, given the number of its inputs."""
+    # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
+    # 1 / sqrt(features). At the usual rate, a short job on a narrow table would leave them almost as they were.
+    short_job_lr = min(0.03, 0.1 / math.sqrt(features))
+    return replace(FROM_SCRATCH, short_job_lr=short_job_lr, sample_grad_norm=4.0)
+
+
+def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
+    """Return how many of `rows` to hold out: at least one, unless that is all or the sponsor asks for none."""
+    if rows < 2 or options.validation_split == 0:
+        return 0
+    if options.validation_split is None:
+        return max(1, min(rows // 10, defaults.max_validation))
+    return max(1, int(rows * options.validation_split))
+
+
+def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
+    """Return how many of `rows` training rows a job reads; fewer than all if it is shorter than one epoch."""
+    if options.steps:
+        return min(rows, options.steps * (options.batch or _default_batch(options, defaults)))
+    return min(rows, math.ceil(rows * (options.epochs or 1)))
+
+
+def schedule(
+    options: TrainingOptions, defaults: Defaults, samples: int, validation: int, parameters: int
+) -> dict[str, Any]:
+    """Return the spec fields that schedule a job.
+
+    Args:
+        options: The sponsor's choices.
+        defaults: Values for what the sponsor left open.
+        samples: Size of the job's dataset.
+        validation: How many of them are held out.
+        parameters: Number of trainable parameters.
+    """
+    train = samples - validation
+    batch = options.batch or min(_default_batch(options, defaults), train)
+    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
+    epochs = options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
+    total = train * epochs
+    if not options.batch and not options.steps:
+        batch = max(batch, _batch_for_trainers(options.min_trainers, defaults, total))
+        if options.browsers:
+            batch = max(batch, min(options.min_trainers * phones.AMPLE_SHARE, int(total / MIN_STEPS)))
+        affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
+        while batch < MAX_DEFAULT_BATCH and total / (2 * batch) >= affordable_steps:
+            batch *= 2
+    steps = options.steps or math.ceil(total / batch)
+    lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
+    lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
+    lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
+    warmup = min(steps // 10, 500)
+    # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
+    # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
+    max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
+    return {
+        "optimizer": {"name": "adamw", "lr": lr, "weight_decay": 0.01, "schedule": "linear", "warmup": warmup},
+        "max_grad_norm": max_grad_norm,
+        "global_batch": batch,
+        "steps": steps,
+        # The half keeps `int(samples * validation_split)` from rounding down to one less.
+        "validation_split": (validation + 0.5) / samples if validation else 0.0,
+        "audit_rate": AUDIT_RATE,
+        "min_trainers": options.min_trainers,
+        "seed": options.seed,
+        "browsers": options.browsers,
+    }
+
+
+def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> TrainingSpec:
+    """Return a spec with some fields replaced. Those of `optimizer` and `local` are replaced one by one.
+
+    Raises:
+        InvalidRequestError: A field is not OVERRIDABLE, or `local` changes the number of local steps.
+        InvalidSpecError: A value is invalid.
+    """
+    check_overrides(overrides)
+    fields = spec.to_dict()
+    for name, value in overrides.items():
+        planned = fields[name]
+        if name == "optimizer" and isinstance(value, Mapping) and value.get("name") == "sgd":
+            planned = {key: planned[key] for key in ("lr", "weight_decay", "schedule", "warmup")}
+        if isinstance(planned, dict) and isinstance(value, Mapping):
+            fields[name] = planned | dict(value)
+        else:
+            fields[name] = value
+    changed = make(**fields)
+    if changed.inner_steps != spec.inner_steps:
+        raise InvalidRequestError("the number of local steps cannot be set directly", remedy="pass --local-steps")
+    return changed
+
+
+def _batch_for_trainers(trainers: int, defaults: Defaults, samples: float) -> int:
+    """Return the batch that keeps this many trainers efficient, as far as a job of so many `samples` allows.
+
+    Every local batch pays for padding and for reading the weights. If more trainers only divided the same batch, each
+    would add less than the one before, until there were no samples left for the next.
+    """
+    efficient = trainers * defaults.batch // DEFAULT_TRAINERS
+    return min(efficient, MAX_DEFAULT_BATCH, int(samples / MIN_STEPS_OF_LARGER_BATCH))
+
+
+def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:
+    return phones.MIN_BATCH if options.browsers else defaults.batch

@@ -1,0 +1,118 @@
+"""Turn a module and its loss into a program: the folder of graphs and weights that trainers run."""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import torch
+from torch import Tensor, nn
+
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.engine.manifest import NO_SEQUENCES, Bucket
+from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
+from hydra_node.compute.exact import tracing
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.preservation import preserved
+from hydra_node.compute.exact.weights import Frozen
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.memory_plan import Budget, MemoryPlan, MemoryPlanner
+
+
+class TracedProgram(NamedTuple):
+    """A program that has not been written yet. The fields are the arguments of `write_program`."""
+
+    feeds: Sequence[Feed]
+    buckets: Sequence[Bucket]
+    graphs: Mapping[int, Graphs]
+    trainable: Mapping[str, Array]
+    frozen: Mapping[str, Frozen]
+    hidden: Sequence[str]
+
+    def fastest_plan(self, budget: Budget) -> MemoryPlan:
+        """Return the fastest plan that fits a budget. Raises InvalidRequestError if there is none."""
+        parameters = sum(tensor.size for tensor in self.trainable.values())
+        return MemoryPlanner(self.graphs, self.frozen).fastest(parameters, budget)
+
+    def write(self, folder: Path, plan: MemoryPlan, targets_per_sample: float = 1.0) -> Counts:
+        """Write the program into an existing folder, and return the sizes that the job's spec must state."""
+        return write_program(
+            folder,
+            feeds=self.feeds,
+            buckets=self.buckets,
+            graphs=plan.graphs,
+            trainable=self.trainable,
+            frozen=self.frozen,
+            encodings=plan.encodings,
+            cache_weights=plan.cache_weights,
+            hidden=self.hidden,
+            targets_per_sample=targets_per_sample,
+        )
+
+
+def package(
+    folder: Path,
+    module: nn.Module,
+    loss: tracing.Loss,
+    feeds: Sequence[Feed],
+    *,
+    micro_batch: int,
+    buckets: Sequence[int] = (NO_SEQUENCES,),
+) -> Counts:
+    """Write the fastest program of a module into an existing folder, whatever its memory.
+
+    `buckets` are lengths, each of which gets `micro_batch` rows. The other arguments are as for `trace`.
+    """
+    traced = trace(module, loss, feeds, [Bucket.of(length, micro_batch) for length in buckets])
+    return traced.write(folder, traced.fastest_plan(Budget()))
+
+
+def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets: Sequence[Bucket]) -> TracedProgram:
+    """Trace a module's gradient, in its current mode, and its evaluation, in eval mode, for each bucket.
+
+    Args:
+        module: The model with its initial weights. Parameters that do not require grad stay frozen.
+        loss: Receives the module and a mapping from each feed's name to an int64 or float32 tensor.
+        feeds: The dataset columns that `loss` reads.
+        buckets: The shapes of micro-batches, in ascending order of length; see `buckets.choose_buckets`.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        UnsupportedModelError: The module has nothing to train.
+    """
+    trainable, frozen = tracing.state(module)
+    if not trainable:
+        raise UnsupportedModelError("the model has no parameter that requires grad", remedy="unfreeze some layers")
+    graphs = {}
+    for bucket in buckets:
+        batch = _placeholder_batch(feeds, bucket.rows, bucket.length)
+        gradient, evaluation = _trace_bucket(module, loss, batch)
+        graphs[bucket.length] = Graphs(gradient.graph, evaluation.graph)
+        frozen |= gradient.constants | evaluation.constants
+    return TracedProgram(feeds, buckets, graphs, trainable, frozen, _hidden_weights(module))
+
+
+def _trace_bucket(module: nn.Module, loss: tracing.Loss, batch: tracing.Batch) -> tuple[tracing.Traced, tracing.Traced]:
+    """Return the gradient and the evaluation. A module that trains in eval mode needs only one recording for both."""
+    if not any(layer.training for layer in module.modules()):
+        return tracing.trace_gradient_and_scores(module, loss, batch, SCORES)
+
+    def scores(model: nn.Module, inputs: tracing.Batch) -> dict[str, Tensor]:
+        return tracing.named_scores(loss(model, inputs), SCORES)
+
+    gradient = tracing.trace_gradient(module, loss, batch)
+    with preserved(module):
+        module.eval()
+        return gradient, tracing.trace_forward(module, scores, batch)
+
+
+def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[str, Tensor]:
+    """Tracing reads only shapes and types."""
+    types = {"int32": torch.int64, "float32": torch.float32}
+    return {feed.name: torch.zeros((rows, *feed.sample_shape(length)), dtype=types[feed.dtype]) for feed in feeds}
+
+
+def _hidden_weights(module: nn.Module) -> list[str]:
+    """Return the matrices that Muon suits: all but embeddings and those of the first and the last layer."""
+    embeddings = {layer.weight for layer in module.modules() if isinstance(layer, nn.Embedding)}
+    matrices = [(name, each) for name, each in module.named_parameters() if each.dim() >= 2]
+    return [f"state/{name}" for name, each in matrices[1:-1] if each.requires_grad and each not in embeddings]

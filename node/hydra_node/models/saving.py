@@ -1,0 +1,133 @@
+"""Turn a program and its trained parameters back into a model that PyTorch or transformers loads."""
+
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import numpy as np
+
+from hydra_node.compute.engine import serialization
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.exact.graph import Array
+from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, widen
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.recipe import (
+    EXPORTED_FILES,
+    RECIPE_FILE,
+    RECIPE_KEY,
+    SCALES_PREFIX,
+    WEIGHTS_FILE,
+    ModuleRecipe,
+    NetworkRecipe,
+    Recipe,
+    TransformersRecipe,
+    decode_recipe,
+)
+from hydra_node.system import extras, filesystem
+from hydra_node.system.allocator import collecting_rarely
+from hydra_node.system.sandbox.confinement import Grant
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once, start_in_advance
+
+REBUILDING_SECONDS = 300  # and one more for each megabyte of weights
+_REBUILDING_BYTES = 3 * 10**9  # for the libraries
+_REBUILDING_COPIES = 4  # of the weights
+
+
+def read_recipe(program: Program) -> Recipe:
+    """Return how to rebuild a program's model. Without a recipe, it is a module of which only the tensors are known."""
+    if RECIPE_FILE in program.files:
+        return decode_recipe(program.files[RECIPE_FILE].read_bytes())
+    frozen = (name.removeprefix("state/") for name in program.manifest.encodings if name.startswith("state/"))
+    return ModuleRecipe((*program.shapes(), *frozen))
+
+
+def save_model(program: Program, parameters: Vector, folder: Path, *, is_own: bool = False) -> None:
+    """Write the model that a program describes, with the trainable weights `parameters`, into an empty folder.
+
+    A transformers model is rebuilt in a sandbox, unless `is_own` says that the caller itself created the job. It gets
+    the type of its base model's checkpoint. Any other model is written in float32.
+
+    Raises:
+        UnsupportedModelError: The program's recipe or config does not match its tensors, or its files take too much
+            time or memory.
+    """
+    recipe = read_recipe(program)
+    if not isinstance(recipe, TransformersRecipe):
+        _save_widened(_state(program, parameters), recipe, folder / WEIGHTS_FILE)
+        return
+    with filesystem.scratch_folder(".hydra-", folder) as scratch:
+        _rebuild_in(scratch, program, parameters, recipe, is_own=is_own)
+        # A sandbox that was taken over could add a transformers.py, which the model card's example would import.
+        for name in EXPORTED_FILES:
+            if (scratch / name).is_file():
+                (folder / name).parent.mkdir(exist_ok=True)
+                filesystem.replace(scratch / name, folder / name)
+
+
+def _rebuild_in(
+    folder: Path, program: Program, parameters: Vector, recipe: TransformersRecipe, *, is_own: bool
+) -> None:
+    grant = Grant(folder=folder)
+    if not is_own and extras.installed(extras.Extra.SPONSOR):  # the imports take as long as all the rest
+        start_in_advance(grant, __name__, "hydra_node.models.huggingface.rebuilding", "transformers.modeling_utils")
+    files = {name: program.files[name].read_bytes() for name in program.extra_files() if name != RECIPE_FILE}
+    tensors = folder / "traced.safetensors"
+    _save_as_stored(_state(program, parameters), tensors)
+    rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
+    if is_own:
+        rebuild()
+        return
+    size = tensors.stat().st_size
+    limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
+    try:
+        call_once(rebuild, limits, grant)
+    except CouldNotCheckError as error:
+        raise UnsupportedModelError(
+            f"cannot rebuild the model from its sponsor's files: {error.what}",
+            remedy="if you trust the sponsor, try again on a larger or less busy machine",
+        ) from error
+
+
+def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
+    with collecting_rarely():
+        from hydra_node.models.huggingface.rebuilding import save_transformers  # only the sandbox imports transformers
+
+        save_transformers(recipe, files, Path(tensors), Path(folder))
+
+
+def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:
+    """Return the parameters and buffers of the traced module, by their names in it."""
+    inputs = program.read_frozen() | program.unflatten(parameters, "state/")
+    return {name.removeprefix("state/"): each for name, each in inputs.items() if name.startswith("state/")}
+
+
+def _save_as_stored(tensors: dict[str, Frozen], path: Path) -> None:
+    arrays: dict[str, Array] = {}
+    for name, tensor in tensors.items():
+        if isinstance(tensor, CompactWeight):
+            arrays[name] = tensor.codes
+            if tensor.encoding is Encoding.INT8:
+                arrays[SCALES_PREFIX + name] = tensor.scales
+        else:
+            arrays[name] = tensor
+    with path.open("wb") as file:
+        file.writelines(serialization.buffers(arrays, {}))
+
+
+def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleRecipe, path: Path) -> None:
+    metadata = {}
+    if isinstance(recipe, NetworkRecipe):
+        metadata[RECIPE_KEY] = msgspec.json.encode(recipe).decode()
+    else:
+        # Buffers that are not persistent would make `load_state_dict` fail.
+        tensors = {name: tensors[name] for name in recipe.names if name in tensors}
+    layouts = {}
+    for name, tensor in tensors.items():
+        dtype = np.dtype(np.float32) if isinstance(tensor, CompactWeight) else tensor.dtype
+        layouts[name] = serialization.Layout(dtype.name, dtype.itemsize, tensor.shape)
+    header, order = serialization.file_header(layouts, metadata)
+    with path.open("wb") as file:
+        file.write(header)
+        for name in order:
+            file.write(widen(tensors[name]).reshape(-1).data)

@@ -1,0 +1,346 @@
+"""A wallet's tokens: its balances, stakes, transfers and claims."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from hydra_node.chain.amounts import Currency, format_coin
+from hydra_node.chain.bindings import events
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import advance, display_name
+from hydra_node.chain.deployment import chain_name
+from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.tx.outbox import Outbox, TxState
+from hydra_node.chain.tx.sender import outbox_path
+from hydra_node.chain.tx.tracking import Tracker
+from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import (
+    Busy,
+    Claimed,
+    Collected,
+    Event,
+    Listener,
+    Notice,
+    Pending,
+    Released,
+    Sent,
+    Staked,
+    Topic,
+    Unstaking,
+    Withdrawn,
+)
+from hydra_node.protocol.jobs.registration import release_ended
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+
+Amount = str | int
+"""A number of tokens, such as 100, "0.5" or "100 USDC". It is never in wei, unless it says so."""
+_CHAIN = Busy("waiting for the chain")
+
+
+class Balance(Event, frozen=True, kw_only=True):
+    """What an account holds. `print` shows it in words.
+
+    Attributes:
+        stake_wei: The stake by role, "trainer" or "validator". Jobs have `allocated_wei` of it.
+        thawing_wei: The stake by role that is unbonding.
+        claimable_wei: The rewards, fees and refunds that `claim` would collect.
+        pending: The results that are not final yet.
+        unreadable_jobs: The jobs whose rewards no peer provided, so that there may be more to claim.
+    """
+
+    address: str
+    tokens_wei: int
+    gas_wei: int
+    stake_wei: dict[str, int]
+    allocated_wei: dict[str, int]
+    thawing_wei: dict[str, int]
+    claimable_wei: int
+    pending: list[Pending]
+    unreadable_jobs: list[int]
+
+
+@dataclass(frozen=True)
+class Transaction:
+    """A `call` that the wallet has sent, with the `hashes` of its attempts and the `reason` of a failure or delay."""
+
+    number: int
+    state: TxState
+    call: str
+    created_at: int
+    hashes: list[str]
+    reason: str
+
+
+def require_tokens(client: ChainClient, wei: int) -> None:
+    """Raise InvalidOptionError if the token balance is below `wei`. Call this before prompting for confirmation."""
+    tokens = client.token.balance_of(client.address)
+    # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
+    if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
+        raise InvalidOptionError(
+            f"insufficient balance: {client.address} has {client.currency.format(tokens)}",
+            expected=f"at least {client.currency.format(wei, 'up')}",
+            remedy=funding_remedy(client.deployment.chain_id, client.address, client.currency.symbol),
+        )
+
+
+def warn_if_unfunded(session: Session, address: str) -> None:
+    """Warn of an address that cannot pay for gas, which often is a wallet's address on another network."""
+    if not session.reader.rpc.balance_of(address):
+        session.note(
+            f"warning: {address} has no ether for gas on this network. A wallet has a separate address on each "
+            "shared devnet, so check that its owner sees this one after joining, in: hydra-node wallet list"
+        )
+
+
+def positive_amount(amount: Amount, currency: Currency) -> int:
+    """Parse a positive token amount into wei. Raises InvalidAmountError, InvalidOptionError."""
+    wei = currency.parse(str(amount))
+    if not wei:
+        raise InvalidOptionError(f"invalid amount {amount!r}", expected="an amount above 0")
+    return wei
+
+
+def job_name(client: ChainClient, number: int) -> str:
+    """Return what users call a job, such as "campaign 1" or "job 2"."""
+    return display_name(client.escrow.job(number).kind, number)
+
+
+def parse_role(name: str) -> Role:
+    """Return the role "trainer" or "validator". Raises InvalidOptionError."""
+    if name.upper() not in Role.__members__:
+        raise InvalidOptionError(f"invalid role {name!r}", expected="trainer or validator")
+    return Role[name.upper()]
+
+
+def confirm_stake(session: Session, client: ChainClient, role: Role, stake: Amount) -> int:
+    """Return a worker's target stake in wei, or 0, once the wallet has the tokens and the user has agreed."""
+    if not stake:
+        return 0
+    wei = positive_amount(stake, client.currency)
+    require_tokens(client, wei - client.stakes.stake_of(role, client.address))
+    session.confirm(f"Stake up to {client.currency.format(wei, 'exact')} from {client.address}?")
+    return wei
+
+
+# Each of the next three reports its result within `operation`. If that fails, repeating the call pays nothing more.
+
+
+def stake(session: Session, amount: Amount, role: Role) -> None:
+    client = session.signer
+    name = role.name.lower()
+    wei = positive_amount(amount, client.currency)
+    tokens = client.currency.format(wei, "exact")
+    require_tokens(client, wei)
+    session.confirm(f"Stake {tokens} as {name} from {client.address}?")
+    session.report(_CHAIN)
+    with client.operation():
+        actions.stake(client, role, wei)
+        session.report(Staked(f"{tokens} staked as {name}", wei, name))
+
+
+def unstake(session: Session, amount: Amount, role: Role) -> int:
+    client = session.signer
+    name = role.name.lower()
+    wei = positive_amount(amount, client.currency)
+    session.report(_CHAIN)
+    _require_unallocated(client, role, wei)
+    with client.operation():
+        ready = client.stakes.request_withdraw(role, wei).event(events.WithdrawRequested).ready_at
+        then = f"hydra-node unstake --role {name} --wallet {session.wallet_name}"
+        unbonding = client.currency.format(wei, "exact")
+        text = f"{unbonding} can be withdrawn from {format_timestamp(ready)}; then run: {then}"
+        session.report(Unstaking(text, wei, name, ready))
+    return ready
+
+
+def transfer(session: Session, amount: Amount, to: str) -> None:
+    receiver = session.address_of(to)
+    client = session.signer
+    wei = positive_amount(amount, client.currency)
+    tokens = client.currency.format(wei, "exact")
+    require_tokens(client, wei)
+    warn_if_unfunded(session, receiver)
+    session.confirm(f"Send {tokens} from {client.address} to {receiver}?")
+    session.report(_CHAIN)
+    with client.operation():
+        actions.transfer(client, receiver, wei)
+        session.report(Sent(f"{tokens} sent to {receiver}", wei, receiver))
+
+
+def withdraw(session: Session, role: Role) -> int:
+    client = session.signer
+    session.report(_CHAIN)
+    paid = client.stakes.withdraw(role).event(events.Withdrawn).amount
+    session.report(Withdrawn(f"{client.currency.format(paid)} withdrawn", paid, role.name.lower()))
+    return paid
+
+
+def transactions(session: Session) -> list[Transaction]:
+    address = session.address
+    rpc = session.reader.rpc
+    outbox = Outbox(outbox_path(chain_name(rpc), address, session.accounts_folder))
+    Tracker(rpc, address, outbox).refresh_all()
+    found = []
+    for each in outbox.entries():
+        hashes = [f"0x{attempt.tx_hash.hex()}" for attempt in each.attempts]
+        found.append(
+            Transaction(each.number, each.state, each.call.title, int(each.created), hashes, each.reason or "")
+        )
+    return found
+
+
+def cancel_transaction(session: Session, number: int) -> None:
+    sender = session.signer.sender
+    assert sender is not None
+    title = sender.outbox.entry(number).call.title
+    session.confirm(f"Cancel transaction {number} ({title})?")
+    sender.cancel(number)
+
+
+def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
+    """Release the stake and bonds that can be. Raises InvalidOptionError if less than `wei` is then free."""
+    client.history.refresh()
+    for job in {event.job_id for event in client.history.find(events.Allocated, role=role, operator=client.address)}:
+        advance(client, job)
+    client.history.refresh()
+    release_ended(client)
+    account = client.stakes.account_of(role, client.address)
+    free = account.active - account.allocated
+    if wei > free:
+        raise InvalidOptionError(
+            f"of {client.currency.format(account.active)} staked, "
+            f"{client.currency.format(account.allocated)} is allocated to running jobs",
+            expected=f"at most {client.currency.format(free)} to unbond",
+            remedy="a job frees its stake when it ends; before training begins, see: hydra-node job leave --help",
+        )
+
+
+def balance(session: Session) -> Balance:
+    address = session.address
+    client = session.reader
+    show = client.currency.format
+    tokens = client.token.balance_of(address)
+    gas = client.rpc.balance_of(address)
+    stakes = {role.name.lower(): client.stakes.account_of(role, address) for role in Role}
+    lines = [f"{address}: {show(tokens)}, and {format_coin(gas)} for gas"]
+    for role, each in stakes.items():
+        if each.active:
+            lines.append(f"{show(each.active)} staked as {role}, {show(each.allocated)} of it in jobs")
+        if each.thawing:
+            now = chain_time(client.rpc)
+            wallet = session.wallet_name
+            lines.append(format_withdrawal(role, wallet, each.thawing, each.ready_at, now, currency=client.currency))
+
+    client.history.refresh()
+    pending = _pending_results(client, address)
+    lines += [each.message for each in pending]
+    rewards, unreadable = _unclaimed_rewards(session, address)
+    unclaimed = rewards + client.escrow.owed(address)
+    if unclaimed:
+        lines.append(f"{show(unclaimed)} to claim: hydra-node claim --wallet {session.wallet_name}")
+    if unreadable:
+        lines.append(f"{_fetch_failure(client, unreadable)}; try again in a minute")
+    return Balance(
+        "\n".join(lines),
+        address=address,
+        tokens_wei=tokens,
+        gas_wei=gas,
+        stake_wei={role: each.active for role, each in stakes.items()},
+        allocated_wei={role: each.allocated for role, each in stakes.items()},
+        thawing_wei={role: each.thawing for role, each in stakes.items()},
+        claimable_wei=unclaimed,
+        pending=pending,
+        unreadable_jobs=list(unreadable),
+    )
+
+
+def _unclaimed_rewards(session: Session, address: str) -> tuple[int, Sequence[int]]:
+    """Return an account's unclaimed wei, and the jobs whose rewards no peer provided.
+
+    Asking peers is slow, so jobs whose rewards have all been claimed are left out.
+    """
+    client = session.reader
+    settled = {event.job_id for event in client.history.find(events.RoundSettled)}
+    ledgers = {job: client.escrow.ledger(job) for job in settled}
+    jobs = [job for job, ledger in ledgers.items() if ledger.claimed < ledger.total]
+    if not jobs:
+        return 0, ()
+    from hydra_node.protocol.claims import Rewards, claimable
+
+    async def fetch(_report: Listener) -> Rewards:
+        async with Node(session).ephemeral(client) as host:
+            return await claimable(client, host.ipfs, address, jobs)
+
+    found = session.run(fetch)
+    return sum(found.amounts.values()), found.unreadable
+
+
+def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: int, *, currency: Currency) -> str:
+    """Describe a pending stake withdrawal at chain time `now`."""
+    if now < ready_at:
+        return f"{currency.format(amount)} unbonding as {role} until {format_timestamp(ready_at)}"
+    return f"{currency.format(amount)} to withdraw: hydra-node unstake --role {role} --wallet {wallet}"
+
+
+def claim(session: Session) -> int:
+    from hydra_node.protocol.claims import Rewards, claim_everything
+
+    client = session.signer
+    show = client.currency.format
+
+    async def claim_rewards(_report: Listener) -> Rewards:
+        async with Node(session).ephemeral(client) as host:
+            return await claim_everything(client, host.ipfs)
+
+    session.report(_CHAIN)
+    paid = session.run(claim_rewards)
+    for job, wei in paid.amounts.items():
+        session.report(Claimed(f"{job_name(client, job)}: {show(wei)}", wei, job=job))
+    collected = actions.collect(client)
+    if collected:
+        session.report(Collected(f"{show(collected)} in fees, refunds and bonds", collected))
+    released = _release_stake(client)
+    if released:
+        session.report(Released(f"{show(released)} of stake is free again", released))
+    pending = _pending_results(client, client.address)
+    for each in pending:
+        session.report(each)
+    if paid.unreadable:
+        raise HydraError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
+    if not (paid.amounts or collected or released or pending):
+        text = "nothing to claim; work is paid once validators have confirmed it"
+        session.report(Notice(text, Topic.NOTHING_TO_CLAIM))
+    return sum(paid.amounts.values()) + collected
+
+
+def _release_stake(client: ChainClient) -> int:
+    """Release the stake of finished jobs and the bonds of judged accusations, and return their sum in wei."""
+
+    def allocated() -> int:
+        return sum(client.stakes.account_of(role, client.address).allocated for role in Role)
+
+    before = allocated()
+    release_ended(client)
+    return max(0, before - allocated())  # a running trainer may have joined another job meanwhile
+
+
+def _pending_results(client: ChainClient, address: str) -> list[Pending]:
+    """Describe the results that are not final yet, in the jobs that an account worked on."""
+    find = client.history.find
+    work = find(events.TrainerJoined, trainer=address) + find(events.Committed, contributor=address)
+    pending = []
+    for job in sorted({event.job_id for event in work}):
+        end = client.settlements.round(job).appeal_end
+        if end:
+            name = job_name(client, job)
+            message = f"{name}: a result becomes claimable at {format_timestamp(end)}, or when its appeals end"
+            pending.append(Pending(message, end, job=job))
+    return pending
+
+
+def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
+    names = ", ".join(job_name(client, job) for job in jobs)
+    return f"cannot fetch the rewards of {names}: no peer provided the reward document"

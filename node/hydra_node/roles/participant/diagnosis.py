@@ -1,0 +1,322 @@
+"""Check whether this machine, its wallet and its connections are fit to take part in a network."""
+
+import asyncio
+import contextlib
+import os
+import shutil
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from hydra_node.chain.amounts import format_coin
+from hydra_node.chain.contracts import beacon, requirements, verification
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.tx.fees import current_price, market_fees
+from hydra_node.chain.tx.transactions import FeeCapError, funding_remedy
+from hydra_node.chain.wallet.keystore import WalletStore
+from hydra_node.compute.exact import devices, graph, self_test
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.address import PeerAddress, is_loopback, is_public
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.host import default_listen_address, parse_listen
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.nat.hole_punching import seems_symmetric
+from hydra_node.p2p.node.bootstrap import check_bootstrap_peer
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.protocol.jobs import rendezvous
+from hydra_node.session.session import Session
+from hydra_node.system import allocator, extras, terminal
+from hydra_node.system.sandbox import confinement
+from hydra_node.system.sandbox.confinement import Grant, Reach
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, call_once
+
+MIN_FREE_BYTES = 2 * 10**9
+MAX_CLOCK_SKEW = 120
+CHECK_SECONDS = 10.0
+MIN_GAS = 1_000_000
+"""Gas for about ten transactions."""
+_SANDBOX_LIMITS = CallLimits(seconds=1800, memory=4 * 10**9)  # a driver compiles the whole self-test
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check.
+
+    Attributes:
+        check: What was checked, such as "disk" or "reachable".
+        found: What the check saw.
+        problem: What is wrong and how to fix it. It is empty if the check passed.
+    """
+
+    check: str
+    found: str
+    problem: str = ""
+
+
+def diagnose(session: Session) -> list[Finding]:
+    """Run every check. A failure becomes a finding, so that one problem does not hide the next."""
+    config = session.config
+    findings = [
+        run_check("disk", lambda: check_disk(config.data_dir or config.home)),
+        run_check("arithmetic", check_arithmetic),
+        run_check("sandbox", check_sandbox),
+        *check_devices(),
+        run_check("keys", lambda: check_keys(session.keystore)),
+    ]
+    peers = session.bootstrap()
+    try:
+        client = session.connect(signing=False)  # not the shared connection, which must stay patient
+        client.rpc.outages.patience = CHECK_SECONDS
+    except HydraError as error:
+        findings.append(Finding("chain", "", str(error)))
+    else:
+        findings += check_chain(client, session)
+        with contextlib.suppress(HydraError):  # the checks of the chain have reported it
+            peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
+    if config.ipfs_api:
+        findings.append(run_check("kubo", partial(check_kubo, config.ipfs_api)))
+    return findings + session.run(lambda _report: check_network(config.listen, peers))
+
+
+def run_check(check: str, probe: Callable[[], str]) -> Finding:
+    """Run `probe`, which returns a summary on success and raises on failure."""
+    try:
+        return Finding(check, probe())
+    except (HydraError, OSError) as error:
+        return Finding(check, "", str(error))
+
+
+def check_disk(folder: Path) -> str:
+    """Check that the data directory is writable and has enough free space."""
+    existing = next(path for path in (folder, *folder.absolute().parents) if path.exists())
+    if not existing.is_dir() or not os.access(existing, os.W_OK):
+        raise HydraError(f"{existing} is not a directory that you can write to", remedy="change --data-dir")
+    free = shutil.disk_usage(existing).free
+    if free < MIN_FREE_BYTES:
+        raise HydraError(f"only {free / 1e9:.1f} GB free at {existing}", expected=f"{MIN_FREE_BYTES / 1e9:.0f} GB")
+    return f"{free / 1e9:.0f} GB free at {existing}"
+
+
+def check_arithmetic() -> str:
+    """Check that the CPU reproduces the known results of the exact arithmetic, on which a trainer stakes."""
+    self_test.check("cpu")
+    return f"the CPU passes the self-test of version {graph.VERSION}; {_format_speed(devices.speed('cpu'))} per thread"
+
+
+def check_sandbox() -> str:
+    """Check that a sandbox starts, and say how far it is confined. Jobs run even where it is not."""
+    try:
+        call_once(partial(allocator.release_freed_memory), _SANDBOX_LIMITS)  # any call will do
+    except CouldNotCheckError as error:
+        raise HydraError(f"this machine cannot run a sandbox: {error.what}", remedy=error.remedy) from error
+    if shortfall := confinement.shortfall():
+        return f"warning: {shortfall}"
+    return "Landlock and seccomp keep jobs from your files, your processes and the network"
+
+
+def check_devices() -> list[Finding]:
+    """List each OpenCL device with its driver, verdict and speed. None is a problem, since the CPU can do all work."""
+    if not extras.installed(extras.Extra.GPU):
+        return [Finding("opencl", 'not checked; to use a GPU, run in the Hydra checkout: pip install ".[gpu]"')]
+    try:
+        verdicts = devices.survey()
+    except HydraError as error:
+        return [Finding("opencl", str(error))]
+    findings = []
+    for verdict in verdicts:
+        fault = verdict.fault or _fault_in_sandbox(verdict.device)
+        passed = f"passes the self-test; {_format_speed(verdict.speed)}; {confinement.shortfall(Reach.OPENCL)}"
+        outcome = f"will not be used: {fault}" if fault else passed
+        findings.append(Finding(verdict.device, f"{verdict.description} {outcome}"))
+    return findings or [Finding("opencl", "no device; to use a GPU, install its vendor's OpenCL driver")]
+
+
+def _fault_in_sandbox(device: str) -> str:
+    try:
+        fault = call_once(partial(devices.fault_of, device), _SANDBOX_LIMITS, Grant(Reach.OPENCL))
+    except CouldNotCheckError as error:
+        fault = error.what
+    return fault and f"its driver does not work in the sandbox that jobs run in ({fault})"
+
+
+def _format_speed(multiply_adds: float) -> str:
+    return f"{multiply_adds / 1e9:,.1f} billion multiply-adds/s"
+
+
+def check_kubo(api: str) -> str:
+    """Check that the Kubo daemon responds."""
+    with IpfsClient(api, timeout=10) as kubo:
+        return f"version {kubo.version()} at {api}"
+
+
+def check_keys(folder: Path) -> str:
+    """Check that a wallet exists and that all keystore files are valid and private."""
+    store = WalletStore(folder)
+    names = [entry.name for entry in store.list()]
+    damaged = store.list_corrupt()
+    if damaged:
+        raise HydraError(f"{damaged[0]} is not a valid keystore", remedy="restore it from a backup, or move it")
+    if not names:
+        raise HydraError(f"no wallet in {folder}", remedy="run: hydra-node wallet new me")
+    exposed = [entry.path for entry in store.list() if os.name == "posix" and entry.path.stat().st_mode & 0o077]
+    if exposed:
+        raise HydraError(
+            f"{exposed[0]} is accessible to other users", remedy=f"run: chmod 600 {terminal.quote(exposed[0])}"
+        )
+    return f"wallets: {', '.join(names)}"
+
+
+def check_chain(client: ChainClient, session: Session) -> list[Finding]:
+    """Check the contracts, what the endpoint offers, the clock skew and the wallet's balances."""
+    return [
+        run_check("chain", partial(check_contracts, client.deployment)),
+        run_check("history", partial(requirements.check_history, client)),
+        run_check("logs", partial(requirements.check_log_ranges, client)),
+        run_check("transactions", partial(requirements.check_transactions, client)),
+        run_check("seeds", partial(beacon.check_relays, client)),
+        run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
+        run_check("fees", lambda: check_fees(client, session.max_fee)),
+        run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
+    ]
+
+
+def check_contracts(deployment: Deployment) -> str:
+    """Check that the contracts are this release's. Calls to those of another would revert without a reason."""
+    if not verification.is_of_this_release(deployment):
+        raise HydraError(
+            f"the contracts on chain {deployment.chain_id} are those of another release of Hydra",
+            remedy="install the release that this network uses, or join or start a network of this release",
+        )
+    return f"connected to chain {deployment.chain_id} with {len(deployment.addresses)} contracts"
+
+
+def check_fees(client: ChainClient, max_fee: int) -> str:
+    """Check that the cap of `max_fee` wei admits a large transaction at the current price of gas."""
+    cost = MIN_GAS * current_price(market_fees(client.rpc))
+    if cost > max_fee:
+        raise FeeCapError("a large transaction", cost, max_fee)
+    return f"a large transaction costs {format_coin(cost, 'up')}, and the cap is {format_coin(max_fee)}"
+
+
+def check_balance(client: ChainClient, wallet: str, address: str) -> str:
+    """Check that the wallet can pay for gas and has tokens. A volunteer may have staked all of them."""
+    tokens = client.token.balance_of(address)
+    staked = sum(client.stakes.stake_of(role, address) for role in Role)
+    coin = client.rpc.balance_of(address)
+    enough = MIN_GAS * market_fees(client.rpc).limit
+    found = f"{wallet} has {client.currency.format(tokens)}, and {format_coin(coin)} for gas"
+    if staked:
+        found += f", besides a stake of {client.currency.format(staked)}"
+    if tokens + staked == 0 or coin < enough:
+        lacking = "ether" if coin < enough else client.currency.symbol
+        raise HydraError(
+            found,
+            expected=f"some {client.currency.symbol}, and at least {format_coin(enough, 'up')} for gas",
+            remedy=funding_remedy(client.deployment.chain_id, address, lacking),
+        )
+    return found
+
+
+def check_clock(behind: float) -> str:
+    """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
+    if abs(behind) > MAX_CLOCK_SKEW:
+        raise HydraError(
+            f"the latest block is {abs(behind):.0f} s {'old' if behind > 0 else 'ahead of the local clock'}",
+            expected=f"at most {MAX_CLOCK_SKEW} s",
+            remedy="synchronize the system clock, or check that the chain is producing blocks",
+        )
+    return f"within {abs(behind):.0f} s of the latest block"
+
+
+async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
+    """Check that the listen port is available, then check connectivity."""
+    try:
+        start = [PeerAddress.parse(text) for text in bootstrap]
+        host, port = parse_listen(listen or default_listen_address(address.host for address in start))
+        options = PeerOptions(client_mode=True)
+        async with PeerNode.start(Identity.generate(), host, port, start, options=options) as node:
+            assert node.address is not None
+            port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
+            return [port_found, *await _check_peers(node, start)]
+    except HydraError as error:
+        return [Finding("port", "", str(error))]
+
+
+async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding]:
+    """Check that the bootstrap peers respond and can dial this node back."""
+    if not start:
+        return [Finding("peers", "no bootstrap peers configured or announced on chain: this node would be the first")]
+    answers = await asyncio.gather(*map(_visit, start))
+    usable = [answer for answer in answers if isinstance(answer, PeerAddress)]
+    failures = [str(answer) for answer in answers if isinstance(answer, PeerError)]
+    found = f"{len(usable)} of {len(start)} responded"
+    if not usable:
+        return [Finding("peers", found, "; ".join(failures))]
+    peers = Finding("peers", "; ".join([found, *failures]))
+    if is_loopback(node.host):
+        return [peers, Finding("reachable", "from this machine only; see --listen")]
+    reachable = await _check_reachable(node, usable)
+    return [peers, await _check_udp(node, usable), reachable]
+
+
+async def _visit(entry: PeerAddress) -> PeerAddress | PeerError:
+    try:
+        return await check_bootstrap_peer(entry)
+    except PeerError as error:
+        return error
+
+
+async def _check_udp(node: PeerNode, peers: list[PeerAddress]) -> Finding:
+    """Check that the peers that respond over TCP also do over UDP."""
+    await node.dht.wait_first_attempt()
+    if any(is_public(address.host) for address in peers) and not node.dht.hears_udp:
+        return Finding("udp", "UDP is blocked, so this node finds peers over TCP, which is slower")
+    if not node.dht.contacts:
+        return Finding("udp", "", f"UDP is blocked on the way to {peers[0].endpoint}; allow it in both firewalls")
+    return Finding("udp", "peers respond over UDP")
+
+
+async def _check_reachable(node: PeerNode, peers: list[PeerAddress]) -> Finding:
+    """Try what a running node tries: its own port, a port on the router, and then the relays."""
+    assert node.address is not None
+    reachability = node.reachability
+    await reachability.observe(peers)
+    if await reachability.map_port():
+        await reachability.observe(peers)
+    if reachability.confirmed:
+        return Finding("reachable", reachability.describe())
+
+    obstacle = reachability.obstacle()
+    remedy = f"forward port {node.address.port} (TCP and UDP) in each router and firewall, and keep it with --listen"
+    ipv4_observers = [report.at for report in reachability.reports if not report.at.endpoint.is_ipv6]
+    try:
+        relay = await _working_relay(node)
+        symmetric = bool(ipv4_observers) and await seems_symmetric(ipv4_observers)
+    except (PeerError, OSError) as error:
+        problem = f"{obstacle}, and {error}; {remedy}, or add a peer that relays with --bootstrap"
+        return Finding("reachable", "not at all", problem)
+    if symmetric:
+        cause = f"{obstacle}, and the router seems to be a symmetric NAT, which defeats hole punching over IPv4"
+        return Finding("reachable", f"through the relay {relay}; {cause}; to be reached directly, {remedy}")
+    return Finding("reachable", f"by hole punching, or else through the relay {relay}; {obstacle}")
+
+
+async def _working_relay(node: PeerNode) -> PeerAddress:
+    """Return a relay through which a second node can connect to an undialable one. Raises PeerError."""
+    relays = [report.at for report in node.reachability.reports if report.result.relays]
+    failure = "no peer offers to relay"
+    async with PeerNode.start(Identity.generate(), options=PeerOptions(client_mode=True)) as caller:
+        for relay in relays:
+            try:
+                await caller.connect(relay.circuit_to(node.peer_id))
+            except PeerError as error:
+                failure = error.what
+            else:
+                return relay
+    raise PeerError(failure)

@@ -1,0 +1,46 @@
+"""Fetch a job's spec or a campaign's policy for display, without waiting long for a peer."""
+
+import asyncio
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import opening
+from hydra_node.chain.enums import Kind
+from hydra_node.compute.spec import TrainingSpec, job_title
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.roles.participant.listing import UNAVAILABLE
+
+FETCH_TIMEOUT = 8.0
+"""Timeout for fetching a document that the caller can do without."""
+
+
+async def fetch_spec(client: ChainClient, ipfs: IpfsClient, number: int) -> TrainingSpec | None:
+    """Return a job's spec for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
+    try:
+        async with asyncio.timeout(FETCH_TIMEOUT):
+            spec, _terms = await asyncio.to_thread(load_spec, client, ipfs, number)
+    except (HydraError, TimeoutError):
+        return None
+    return spec
+
+
+async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignPolicy | None:
+    """Return a campaign's policy for display, or None unless a peer provides a valid one within FETCH_TIMEOUT."""
+    try:
+        async with asyncio.timeout(FETCH_TIMEOUT):
+            return await fetch_policy(client, host, number)
+    except (HydraError, TimeoutError):
+        return None
+
+
+async def fetch_title(client: ChainClient, host: Host, number: int) -> str:
+    """Return the title of a job or campaign, or UNAVAILABLE."""
+    if opening(client.history, number).kind == Kind.TRAINING:
+        spec = await fetch_spec(client, host.ipfs, number)
+        return job_title(spec) if spec else UNAVAILABLE
+    policy = await find_policy(client, host, number)
+    return policy.title if policy else UNAVAILABLE

@@ -1,0 +1,103 @@
+"""The lists of jobs and campaigns, which start a peer only for titles that are not cached."""
+
+import asyncio
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state, opening, phase_of
+from hydra_node.chain.contracts.projection import projection_of
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy
+from hydra_node.session.arguments import require_type
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+from hydra_node.system.filesystem import private_directory, write_private
+
+UNAVAILABLE = "unavailable (no provider)"
+NOUN = {Kind.CAMPAIGN: "campaign", Kind.TRAINING: "job"}
+RETRY_SECONDS = 3600
+"""How long peers are not asked again for the title of an ended job that none of them had."""
+
+
+class NoSuchJobError(HydraError):
+    """No job, campaign or submission has this number."""
+
+
+@dataclass(frozen=True)
+class Summary:
+    """A job or campaign in a list. `state` is a word for programs, such as "active", and `phase` a text for people."""
+
+    number: int
+    title: str
+    state: str
+    phase: str
+    deposited_wei: int
+    paid_wei: int
+    refunded_wei: int
+    sponsor: str
+
+
+def require_job(client: ChainClient, number: int, kind: Kind) -> None:
+    """Raise NoSuchJobError unless `number` is the ID of a job of this kind."""
+    require_type("number", number, int)
+    if not 1 <= number <= client.escrow.job_count() or client.escrow.job(number).kind != kind:
+        noun = NOUN[kind]
+        raise NoSuchJobError(f"{noun} {number} not found on this chain", remedy=f"see: hydra-node {noun} list")
+    client.history.refresh()
+
+
+def summaries(session: Session, kind: Kind) -> list[Summary]:
+    """Return all jobs of one kind, oldest first."""
+    client = session.reader
+    client.history.refresh()
+    projection = projection_of(client.history)
+    jobs = {number: job for number, job in projection.jobs.items() if job.kind == kind}
+    titles = {number: _cached_title(session, number) for number in jobs}
+    missing = [number for number in jobs if titles[number] is None]
+    if missing:
+        session.report(Busy("waiting for the titles"))
+        titles.update(session.run(lambda _: _fetch_titles(session, missing)))
+
+    now = chain_time(client.rpc)
+    found = []
+    for number, job in jobs.items():
+        state, phase = job.state.name.lower(), str(phase_of(projection, now, number))
+        ledger = client.escrow.ledger(number)
+        paid = ledger.total + ledger.fee_spent
+        found.append(
+            Summary(number, titles[number] or "", state, phase, job.reward, paid, ledger.refunded, job.sponsor)
+        )
+    return found
+
+
+def title_file(session: Session, spec_hash: bytes) -> Path:
+    """Return where the title in a spec or policy is cached. Only peers have titles, and asking them is slow."""
+    return private_directory(session.config.home / "titles") / spec_hash.hex()
+
+
+def _cached_title(session: Session, number: int) -> str | None:
+    path = title_file(session, opening(session.reader.history, number).terms.spec_hash)
+    if not path.exists():
+        return None
+    title = path.read_text(encoding="utf-8", errors="replace")
+    if title == UNAVAILABLE and time.time() - path.stat().st_mtime > RETRY_SECONDS:
+        return None
+    return title
+
+
+async def _fetch_titles(session: Session, numbers: list[int]) -> dict[int, str]:
+    from hydra_node.roles.participant.documents import fetch_title
+
+    client = session.reader
+    async with Node(session).ephemeral(client) as host:
+        fetched = await asyncio.gather(*(fetch_title(client, host, number) for number in numbers))
+    titles = dict(zip(numbers, fetched, strict=True))
+    for number, title in titles.items():
+        # The sponsor of an open job may come online at any moment.
+        if title != UNAVAILABLE or job_state(client.history, number).ended_at:
+            write_private(title_file(session, opening(client.history, number).terms.spec_hash), title.encode())
+    return titles

@@ -1,0 +1,207 @@
+"""The sponsor's path from a reference set to an open campaign."""
+
+import asyncio
+from collections.abc import Sequence
+from datetime import timedelta
+from functools import partial
+
+from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.client import datasets
+from hydra_node.datasets import items
+from hydra_node.datasets.items import Item
+from hydra_node.events import Listener
+from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
+from hydra_node.protocol.campaigns.coverage import count_reference
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
+from hydra_node.protocol.campaigns.wants import parse_wants
+from hydra_node.protocol.scoring_models.catalog import require_trusted
+from hydra_node.protocol.terms import (
+    STRANGER_FEE_DIVISOR,
+    InvalidTermsError,
+    Offer,
+    check_campaign,
+    default_bond,
+    default_fee,
+    default_reveal_seconds,
+    default_window,
+    finality_seconds,
+)
+from hydra_node.roles.participant.account import positive_amount, require_tokens
+from hydra_node.roles.sponsor import names
+from hydra_node.roles.sponsor.campaigns import reference
+from hydra_node.roles.sponsor.campaigns.inviting import invite_once
+from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
+from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.following import follow, resume
+from hydra_node.roles.sponsor.funding import Sponsor
+from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
+from hydra_node.session.arguments import require_type
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+
+MIN_DEFAULT_ITEMS = 100
+
+
+def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
+    """Open a campaign unless an equal request has, `follow` it, and return its number."""
+    require_type("request", request, CampaignRequest)
+    invited = list(dict.fromkeys(map(session.address_of, _as_tuple(request.invite))))
+    source = names.resolve(session, request.reference)
+    with datasets.scan(session, source, request.columns, publishes=True) as table:
+        policy = CampaignPolicy.from_fields(
+            title=request.title,
+            instructions=request.instructions,
+            item_schema=infer_schema(
+                table,
+                text_bytes=request.text_bytes,
+                image_size=request.image_size,
+                new_classes=_as_tuple(request.new_classes),
+                wants=_as_tuple(request.wants),
+            ),
+            reference="",
+            price_wei=1,  # decided below, with the other terms that need the chain
+            licences=_as_tuple(request.licenses),
+            consent=request.consent,
+            max_items=request.max_items or items.MAX_ITEMS,
+            max_items_each=request.max_items_each,
+            sealed=request.sealed,
+        )
+        schema = policy.item_schema
+        examples = to_items(table, schema)
+    packed = items.pack(schema, examples)
+    wants = parse_wants(_as_tuple(request.wants), schema)
+    client = session.signer
+    key = request_key(request, client.currency, "reference", "encoder", "language_model", reference=source)
+    resumed = resume_opening(session, key)
+    if resumed:
+        _invite(session, resumed, key, invited, session.report)
+        session.run(partial(resume, session, number=resumed, wait=wait))
+        return resumed
+
+    declared = names.declared_languages(session, request.reference, schema, _as_tuple(request.languages))
+    languages = reference.note_unchecked(session.note, schema, examples, declared).languages
+    models = reference.locate_models(schema, request.encoder, request.language_model, session.note, languages)
+    require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
+    sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
+    empty = Capacity(schema, len(examples), request.max_submissions, request.max_items or 0, sizes)
+    offer, terms, price = quote_campaign(client, request, empty)
+    decided = {
+        "max_items": terms.max_items,
+        "price_wei": price,
+        "wants": wants,
+        "languages": languages,
+        "reference_counts": count_reference(schema, wants, examples),
+    }
+    policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
+    _note_reference(session, policy, examples)
+    ledger = Ledger.of(session.config.home, client)
+    marked = ledger.invitees(client.address)
+    if marked:
+        session.note(f"it invites the contributors that you marked in a review: {', '.join(marked)}")
+    _confirm(session, policy, offer, terms, price)
+    # Tied to this request, the marks are found again after a crash, and repeating an older request leaves them alone.
+    ledger.add_invitees(client.address, marked, key)
+
+    async def open_and_follow(report: Listener) -> int:
+        node = Node(session)
+        async with node.shared(client) as host:
+            sponsor = Sponsor(host, client, report)
+            pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
+            published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
+            number = await sponsor.open_campaign(published, offer, terms, key=key)
+            await asyncio.to_thread(_invite, session, number, key, invited, report)
+            await follow(sponsor, node, report, number, wait=wait)
+        return number
+
+    return session.run(open_and_follow)
+
+
+def _invite(session: Session, number: int, key: str, named: Sequence[str], report: Listener) -> None:
+    """Invite those whom the request `key` names, and those who were marked in a review when it was confirmed."""
+    client = session.signer
+    ledger = Ledger.of(session.config.home, client)
+    marked = ledger.invitees(client.address, key)
+    invite_once(client, number, list(dict.fromkeys([*named, *marked])), report)
+    ledger.remove_invitees(client.address, marked)
+
+
+def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
+    """A single text is a sequence too, of its letters."""
+    return (texts,) if isinstance(texts, str) else tuple(texts)
+
+
+def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacity) -> tuple[Offer, CampaignTerms, int]:
+    """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
+
+    Raises:
+        HydraError: The contracts or the validators would refuse them.
+    """
+    parse = client.currency.parse
+    reward = positive_amount(request.reward, client.currency)
+    wanted = max(empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
+    if wanted < MIN_ITEMS:
+        raise InvalidTermsError(f"{wanted} items are too few", expected=f"at least {MIN_ITEMS}", remedy="raise --items")
+    capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
+    fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
+    bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
+    window = request.window or default_window(client, capacity.window)
+    reveal_seconds = request.reveal_seconds or default_reveal_seconds(client, request.commit_seconds)
+    offer = Offer(reward, fee, request.commit_seconds + reveal_seconds, window)
+    price = max(1, (reward - fee) // wanted)
+    fee_items = TABLE_FEE_ITEMS if empty.schema.modality == "tabular" else FEE_ITEMS
+    stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)
+    terms = CampaignTerms(
+        reveal_seconds=reveal_seconds,
+        max_items=capacity.max_items,
+        max_submissions=request.max_submissions,
+        bond=bond,
+        max_total_items=capacity.max_total_items,
+        stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
+        invited_only=request.invited_only,
+    )
+    capacity.check(window)
+    capacity.check_ceilings(client.ceilings)
+    require_tokens(client, reward + client.escrow.opening_fee(reward))
+    check_campaign(client, offer, terms)
+    return offer, terms, price
+
+
+def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence[Item]) -> None:
+    """Tell the sponsor what is weak about its reference set."""
+    reference.note_duplicates(session.note, examples)
+    reference.check_size(session.note, examples)
+    reference.note_wants(session.note, policy.item_schema, policy.wants, examples)
+    reference.note_blind_spots(session.note, policy.item_schema)
+    reference.warn_of_pixel_scale(session.report, items.to_arrays(policy.item_schema, examples[:256])[0])
+
+
+def seconds_until_pay(client: ChainClient, offer: Offer, terms: CampaignTerms) -> int:
+    """Return how long after the end of the commit phase a full campaign with these terms is expected to pay."""
+    limits = client.escrow.limits()
+    appeal_seconds = limits.appeal_seconds + limits.appeal_windows * offer.window
+    return terms.reveal_seconds + settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
+
+
+def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, price: int) -> None:
+    client = session.signer
+    amount = client.currency.format
+    session.note(
+        f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
+    )
+    session.note(f"price: {amount(price)} an item, for {(offer.reward - offer.validator_fee) // price:,} items")
+    if not terms.invited_only:
+        session.note(f"an uninvited contributor pays {amount(terms.stranger_fee)} a submission, and earns no bonus")
+    session.note(
+        f"it is open for {format_wait(offer.duration - terms.reveal_seconds)}; the pay and your dataset follow within "
+        f"about {format_wait(seconds_until_pay(client, offer, terms))}"
+    )
+    if policy.sealed:
+        notice = timedelta(seconds=client.escrow.limits().notice_seconds + offer.window)
+        session.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
+    session.confirm(
+        f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
+        f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"
+    )

@@ -1,0 +1,160 @@
+"""A campaign's reference set: the models that compare items with it, and advice about it."""
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from statistics import mode
+from typing import Any
+
+from numpy.typing import NDArray
+
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.errors import no_effect
+from hydra_node.datasets.items import Item
+from hydra_node.events import Listener, Notice, Topic
+from hydra_node.models.options import Note
+from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
+from hydra_node.protocol.campaigns.coverage import count_reference, distinct
+from hydra_node.protocol.campaigns.languages import check_codes, others_among
+from hydra_node.protocol.campaigns.policy import (
+    ADVISED_REFERENCE,
+    MIN_REFERENCE,
+    InvalidPolicyError,
+    ItemSchema,
+    check_roles,
+)
+from hydra_node.protocol.campaigns.reading import decode_text
+from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
+from hydra_node.protocol.scoring_models import catalog
+from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.system.terminal import pluralize
+
+_BLIND_SPOTS = {
+    "tabular": (
+        "whether a plausible row is true, or really comes from the group that it names",
+        "whether a new category exists, or an unusual number is possible",
+        "two people with equal rows from a copy: only the first is paid, so a few coarse columns do not suffice",
+        "a submission of only one rare label from one with wrong labels, so they may reject it unless invited",
+    ),
+    "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
+    "image": ("whether a photo is the contributor's own, or was generated",),
+}
+
+
+def locate_models(
+    schema: ItemSchema, encoder: str, language_model: str, note: Note, languages: Sequence[str] = ()
+) -> dict[str, tuple[str, dict[str, Path]]]:
+    """Download the chosen models if necessary, and return the name and the files of each, by role.
+
+    Raises:
+        InvalidPolicyError: The items have a form that no pretrained model reads.
+        UnsupportedModelError: A model does not exist.
+    """
+    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, languages)
+    check_roles(schema, chosen)
+    found = {}
+    for role, source in chosen.items():
+        from hydra_node.models.huggingface.base_model import locate
+
+        folder, origin = locate(source, note)
+        found[role] = origin["model"], catalog.in_folder(folder)
+    return found
+
+
+def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[str, dict[str, bytes]]:
+    """Return the contents of the files that `locate_models` found, by role and name."""
+    return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
+
+
+def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: ItemSchema) -> Models:
+    """Build the models that `locate_models` found. Raises UnsupportedModelError."""
+    return Models.load(read_located(located), schema.modality)
+
+
+def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
+    """Say which classes and languages will be accepted unchecked. Raises HydraError for a `declared` language."""
+    if declared and schema.modality != "text":
+        raise no_effect("--language", "texts")
+    check_codes(declared)
+    abstention = Abstention.of(schema, reference, declared)
+    thin = [name for label, name in enumerate(schema.class_names) if label in abstention.thin_classes]
+    further = abstention.languages[1:]
+    if abstention.languages:
+        note(f"languages: {', '.join(abstention.languages)}; to accept another, pass --language")
+    if thin:
+        note(f"classes with too few examples to be checked: {abbreviate(thin, 30)}")
+    if further:
+        note(f"languages that cannot be fully checked: {', '.join(further)}")
+    if thin or further:
+        note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
+    return abstention
+
+
+def warn_of_languages(note: Note, name: str, found: Sequence[Item], accepted: Sequence[str]) -> None:
+    """Warn a contributor of texts in other languages than a campaign's, which has none unless it collects texts."""
+    if not accepted:
+        return
+    others = others_among([decode_text(item.features) for item in found], accepted)
+    if others:
+        note(
+            f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "
+            f"{mode(others)}. The campaign accepts only {', '.join(accepted)}, so they will probably be rejected"
+        )
+
+
+def note_blind_spots(note: Note, schema: ItemSchema) -> None:
+    """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
+    spots = list(_BLIND_SPOTS[schema.modality])
+    if schema.classes > 1:
+        spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
+        spots.append("a label that somebody checked from a good guess")
+    spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
+    note("review the dataset before you use it, because validators cannot tell:")
+    for spot in spots:
+        note(f"  - {spot}")
+
+
+def note_duplicates(note: Note, reference: Sequence[Item]) -> None:
+    """Report repeated items of a reference set, which scoring leaves out."""
+    count = len(distinct(reference))
+    if count < len(reference):
+        duplicates = pluralize(len(reference) - count, "duplicate")
+        note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
+
+
+def check_size(note: Note, reference: Sequence[Item]) -> None:
+    """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
+    count = len(distinct(reference))
+    size = f"the reference set has only {count} items that differ"
+    if count < MIN_REFERENCE:
+        raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
+    if count < ADVISED_REFERENCE:
+        note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
+
+
+def note_wants(note: Note, schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
+    """Say how each `--want` was understood, what it pays, and how it can be abused."""
+    counts = count_reference(schema, wants, reference)[schema.classes :]
+    abuse = "contributors can meet this by degrading or editing ordinary items"
+    for want, count in zip(wants, counts, strict=True):
+        note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")
+        # A class without examples was declared, and its spelling checked, when the reference was read.
+        names = {each.value for each in want.conditions if each.comparison == "="}
+        if not count and names.difference(schema.class_names):
+            note("  no item of the reference set matches, so check the spelling: names must match exactly")
+        if not is_editable(want, schema):
+            continue
+        if want.extra_percent:
+            note(f"  WARNING: {abuse}, and you would pay them extra")
+        else:
+            note(f"  counted, but not paid extra: {abuse}; to pay anyway, append a rate such as +20%")
+
+
+def warn_of_pixel_scale(report: Listener, features: NDArray[Any]) -> None:
+    """Suggest `--scale` for images of shape (n, ...) that were never scaled to [0, 1], or were scaled twice."""
+    if features.ndim < 3 or features.min() < 0:  # not images, or standardized ones
+        return
+    brightest = float(features.max())
+    if not 0.1 <= brightest <= 1:
+        problem = f"scaled pixels range from 0 to {brightest:g}, but the model expects 0 to 1"
+        remedy = "import the data with --scale, set to the maximum pixel value"
+        report(Notice(f"{problem}: {remedy}", Topic.UNUSUAL_SCALE))

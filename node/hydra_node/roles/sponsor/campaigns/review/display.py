@@ -1,0 +1,68 @@
+"""Turn a stranger's item into something that a page or a terminal can safely show."""
+
+import unicodedata
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from hydra_node.datasets import images
+from hydra_node.datasets.columns import Row
+from hydra_node.roles.sponsor.campaigns.review.submissions import ItemState, ReviewedItem
+
+_INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
+_HARMLESS = "\n\t\u200c\u200d"  # Persian, Indic scripts and emoji need the two joiners
+_SHOWN_NUMBERS = 64
+
+
+@dataclass(frozen=True)
+class Cell:
+    """A column or a message. A picture has a `png`, which was encoded here from raw pixels."""
+
+    name: str
+    text: str
+    png: bytes = b""
+
+
+def is_sensitive(item: ReviewedItem) -> bool:
+    """Return whether to show an item only on request: it is flagged, or was rejected, so that no check read it."""
+    return bool(item.flags) or item.state is ItemState.REJECTED
+
+
+def cells(row: Row) -> Iterator[Cell]:
+    """Yield the parts of an item. Texts are complete."""
+    for column, value in row.items():
+        name = visible(column)
+        match value:
+            case bytes():
+                yield Cell(name, "(a picture)", value)
+            case list():
+                yield from (Cell(message["role"], visible(message["content"])) for message in value)
+            case np.ndarray():
+                yield Cell(name, np.array2string(value.ravel(), threshold=_SHOWN_NUMBERS), _draw(value))
+            case float():
+                yield Cell(name, f"{value:.7g}")
+            case None:
+                yield Cell(name, "")
+            case _:
+                yield Cell(name, visible(str(value)))
+
+
+def visible(text: str) -> str:
+    """Spell out the characters that hide text, reverse its direction or control a terminal, as in "<U+202E>"."""
+    return "".join(f"<U+{ord(each):04X}>" if _is_invisible(each) else each for each in text)
+
+
+def _is_invisible(character: str) -> bool:
+    return unicodedata.category(character) in _INVISIBLE_CATEGORIES and character not in _HARMLESS
+
+
+def _draw(array: NDArray[Any]) -> bytes:
+    """Return an array as a PNG with full contrast, or nothing unless it has the shape of a picture."""
+    if array.ndim != 2 and array.shape[2:] != (3,):
+        return b""
+    values = np.nan_to_num(array).astype(np.float64)
+    shades = (values - values.min()) / (np.ptp(values) or 1)
+    return images.encode((255 * shades).astype(np.uint8))

@@ -1,0 +1,133 @@
+"""The flags and decisions of one deployment's campaigns. Every change is on disk when its method returns."""
+
+import sqlite3
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import astuple, dataclass
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.database import open_database, transaction
+from hydra_node.chain.deployment import chain_name
+from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
+from hydra_node.system.filesystem import private_directory
+
+WHOLE_SUBMISSION = -1
+"""The index under which a decision about a whole submission is kept."""
+_SCHEMA = """
+PRAGMA synchronous = FULL;
+CREATE TABLE IF NOT EXISTS deliveries (campaign PRIMARY KEY, sponsor, folder, manifest_cid, scores_cid);
+CREATE TABLE IF NOT EXISTS findings (
+    campaign, screen, submission, item, flags, PRIMARY KEY (campaign, screen, submission, item)
+);
+CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
+CREATE TABLE IF NOT EXISTS invitees (sponsor, contributor, request, PRIMARY KEY (sponsor, contributor));
+"""
+
+
+class Screen(StrEnum):
+    """An advisory check."""
+
+    PERSONAL_DATA = auto()
+    MODERATION = auto()
+
+
+class Decision(StrEnum):
+    """What the sponsor has done with a submission or an item."""
+
+    DROP = auto()
+    RESTORE = auto()
+
+
+class Place(NamedTuple):
+    """Where an item is in its campaign."""
+
+    submission: int
+    item: int
+
+
+@dataclass(frozen=True)
+class Ledger:
+    """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged."""
+
+    path: Path
+
+    @classmethod
+    def of(cls, home: Path, client: ChainClient) -> Self:
+        """Return the ledger of a client's deployment. It is in the home, so that it holds for every data directory."""
+        return cls(home / "reviews" / f"{chain_name(client.rpc)}-{client.escrow.address}.sqlite")
+
+    def add_delivery(self, delivery: Delivery) -> None:
+        self._write("REPLACE INTO deliveries VALUES (?, ?, ?, ?, ?)", [astuple(delivery)])
+
+    def delivery(self, campaign: int) -> Delivery | None:
+        """Return a campaign's data, if this machine has fetched it."""
+        rows = self._read("SELECT * FROM deliveries WHERE campaign = ?", campaign)
+        return Delivery(*rows[0]) if rows else None
+
+    # Flags
+
+    def add_findings(self, campaign: int, screen: Screen, flags: Mapping[Place, Iterable[str]]) -> None:
+        """Record that items were screened, also those that got no flag."""
+        rows = [(campaign, screen, *place, ",".join(sorted(found))) for place, found in flags.items()]
+        self._write("REPLACE INTO findings VALUES (?, ?, ?, ?, ?)", rows)
+
+    def screened(self, campaign: int, screen: Screen) -> set[Place]:
+        rows = self._read("SELECT submission, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
+        return {Place(*row) for row in rows}
+
+    def flags(self, campaign: int) -> dict[Place, tuple[str, ...]]:
+        """Return the flags of the items that have any."""
+        query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND flags != '' ORDER BY screen"
+        found: dict[Place, tuple[str, ...]] = defaultdict(tuple)
+        for submission, item, flags in self._read(query, campaign):
+            found[Place(submission, item)] += tuple(flags.split(","))
+        return dict(found)
+
+    # Decisions
+
+    def decide(self, campaign: int, places: Iterable[Place], decision: Decision) -> None:
+        self._write("REPLACE INTO decisions VALUES (?, ?, ?, ?)", [(campaign, *place, decision) for place in places])
+
+    def decisions(self, campaign: int) -> dict[Place, Decision]:
+        rows = self._read("SELECT submission, item, decision FROM decisions WHERE campaign = ?", campaign)
+        return {Place(submission, item): Decision(decision) for submission, item, decision in rows}
+
+    # Contributors to invite to a sponsor's next campaign
+
+    def add_invitees(self, sponsor: str, contributors: Iterable[str], request: str = "") -> None:
+        """Mark contributors. `request` is the key of the request that is about to invite them, if there is one."""
+        self._write("REPLACE INTO invitees VALUES (?, ?, ?)", [(sponsor, each, request) for each in contributors])
+
+    def remove_invitees(self, sponsor: str, contributors: Iterable[str]) -> None:
+        rows = [(sponsor, each) for each in contributors]
+        self._write("DELETE FROM invitees WHERE sponsor = ? AND contributor = ?", rows)
+
+    def invitees(self, sponsor: str, request: str | None = None) -> list[str]:
+        """Return the marked contributors: all, or those of one request."""
+        rows = self._read("SELECT contributor, request FROM invitees WHERE sponsor = ? ORDER BY contributor", sponsor)
+        return [contributor for contributor, key in rows if request in (None, key)]
+
+    def _read(self, query: str, *values: object) -> list[Any]:
+        with self._opened() as database:
+            return database.execute(query, values).fetchall()
+
+    def _write(self, statement: str, rows: Iterable[tuple[object, ...]]) -> None:
+        with self._opened() as database, transaction(database):
+            database.executemany(statement, rows)
+
+    @contextmanager
+    def _opened(self) -> Iterator[sqlite3.Connection]:
+        private_directory(self.path.parent)
+        try:
+            with closing(open_database(self.path, _SCHEMA)) as database:
+                yield database
+        except sqlite3.DatabaseError as error:
+            raise HydraError(
+                f"cannot use the reviews in {self.path}: {error}",
+                remedy="if the file is damaged, restore it from a backup, or delete it and review again",
+            ) from error

@@ -1,0 +1,243 @@
+"""Browse a campaign's submissions, and decide what its dataset holds."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+
+from msgspec.structs import replace
+
+from hydra_node.chain.addresses import parse_address
+from hydra_node.datasets.campaign_manifest import Manifest
+from hydra_node.datasets.columns import Row
+from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
+from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
+from hydra_node.roles.sponsor.campaigns.review.ledger import WHOLE_SUBMISSION, Decision, Ledger, Place
+
+PAGE_ITEMS = 24
+
+
+class ItemState(StrEnum):
+    """Whether an item is in the dataset, or who left it out: an advisory check, the sponsor or the validators."""
+
+    KEPT = auto()
+    FLAGGED = auto()
+    DROPPED = auto()
+    REJECTED = auto()
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReviewedSubmission:
+    """One submission. `kept`, `flagged`, `dropped` and `rejected` count its items by state.
+
+    Attributes:
+        number: Its place in the campaign, from 1.
+        unchecked: How many of its items validators accepted without the means to judge them.
+        reasons: Why validators rejected it or some of its items.
+        is_dropped: Whether the sponsor dropped it as a whole.
+        was_invited: Whether its contributor was invited to this campaign.
+        invite_next: Whether the sponsor's next campaign will invite its contributor.
+    """
+
+    number: int
+    contributor: str
+    paid_wei: int
+    kept: int
+    flagged: int
+    dropped: int
+    rejected: int
+    unchecked: int
+    reasons: str
+    is_dropped: bool
+    was_invited: bool
+    invite_next: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class ReviewedItem:
+    """One item of a submission.
+
+    Attributes:
+        index: Its place in the submission, from 0.
+        state: "kept", "flagged", "dropped" or "rejected". Only kept items are in the dataset.
+        reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
+        flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
+        row: Its cells by column, with a photo as PNG bytes. A stranger wrote them, so print them with `repr`.
+            None for a rejected item that is sealed or malformed, or whose whole submission was rejected.
+    """
+
+    index: int
+    state: ItemState
+    reason: str
+    flags: tuple[str, ...]
+    row: Row | None
+
+
+@dataclass(frozen=True)
+class _Verdicts:
+    """A campaign's flags and decisions at one moment."""
+
+    flags: Mapping[Place, tuple[str, ...]]
+    decisions: Mapping[Place, Decision]
+
+    def is_dropped(self, submission: int) -> bool:
+        return self.decisions.get(Place(submission, WHOLE_SUBMISSION)) is Decision.DROP
+
+    def state(self, submission: int, index: int) -> ItemState:
+        """Return the state of an accepted item."""
+        place = Place(submission, index)
+        decision = self.decisions.get(place)
+        if self.is_dropped(submission) or decision is Decision.DROP:
+            return ItemState.DROPPED
+        if place in self.flags and decision is not Decision.RESTORE:
+            return ItemState.FLAGGED
+        return ItemState.KEPT
+
+    def states(self, scored: ScoredSubmission) -> list[ItemState]:
+        submission = submission_number(scored.id)
+        return [
+            self.state(submission, index) if score else ItemState.REJECTED for index, score in enumerate(scored.buckets)
+        ]
+
+
+@dataclass(frozen=True)
+class Review:
+    """The sponsor's review of a finished campaign. Get one from `Campaign.review`.
+
+    A decision is saved at once, and holds whenever the campaign's dataset is built on this machine afterward. It
+    changes nobody's pay. Every method raises HydraError for a submission or an item that does not exist.
+    """
+
+    _delivery: Delivery = field(repr=False)
+    _ledger: Ledger = field(repr=False)
+
+    def submissions(self) -> list[ReviewedSubmission]:
+        """Return the submissions, except sealed ones that their contributors have had erased."""
+        verdicts = self._verdicts()
+        invitees = set(self._ledger.invitees(self._delivery.sponsor))
+        return [self._summarize(scored, verdicts, invitees) for scored in self._all_scored().values()]
+
+    def items(
+        self, submission: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
+    ) -> list[ReviewedItem]:
+        """Return a submission's items, or those in one `state`: at most `count`, after skipping `start`."""
+        if state not in (None, *ItemState):
+            raise HydraError(f"there is no state {state!r}", expected=", ".join(ItemState))
+        if min(start, count) < 0:
+            raise HydraError("start and count must not be negative")
+        scored = self._scored(submission)
+        verdicts = self._verdicts()
+        states = verdicts.states(scored)
+        matching = [index for index, each in enumerate(states) if state in (None, each)]
+        contents = self._delivery.read(submission)
+        reasons = self._reasons(scored)
+        return [
+            ReviewedItem(
+                index=index,
+                state=states[index],
+                reason=reasons.get(index, ""),
+                flags=verdicts.flags.get(Place(submission, index), ()),
+                row=self._delivery.decode(contents[index]) if index in contents else None,
+            )
+            for index in matching[start : start + count]
+        ]
+
+    def drop(self, submission: int, items: Iterable[int] | None = None) -> None:
+        """Leave a submission out of the dataset, or only its `items`, given by index."""
+        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.DROP)
+
+    def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
+        """Put dropped or flagged `items` into the dataset. Without `items`, only undo the drop of the submission."""
+        if items is not None and self._verdicts().is_dropped(submission):
+            raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
+        self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
+
+    def invite(self, submission: int) -> None:
+        """Have the next campaign that this wallet creates invite a submission's contributor."""
+        self._ledger.add_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
+
+    def uninvite(self, submission: int) -> None:
+        """Undo `invite`, unless a campaign has sent the invitation."""
+        self._ledger.remove_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
+
+    def _verdicts(self) -> _Verdicts:
+        return _read_verdicts(self._delivery, self._ledger)
+
+    def _all_scored(self) -> dict[int, ScoredSubmission]:
+        scored = {submission_number(each.id): each for each in self._delivery.scores.submissions}
+        return {
+            submission: each
+            for submission, each in sorted(scored.items())
+            if submission in self._delivery.entries or not each.accepted
+        }
+
+    def _scored(self, submission: int) -> ScoredSubmission:
+        scored = self._all_scored().get(submission)
+        if scored is None:
+            campaign = self._delivery.campaign
+            raise HydraError(
+                f"campaign {campaign} has no submission {submission!r}",
+                remedy=f"see: hydra-node campaign review {campaign}",
+            )
+        return scored
+
+    def _places(self, submission: int, items: Iterable[int] | None) -> list[Place]:
+        accepted = set(self._scored(submission).accepted)
+        if items is None:
+            return [Place(int(submission), WHOLE_SUBMISSION)]
+        places = []
+        for index in items:
+            if index not in accepted:
+                raise HydraError(
+                    f"submission {submission} has no accepted item {index!r}", expected="an item that was paid for"
+                )
+            places.append(Place(int(submission), int(index)))  # SQLite would store a NumPy integer as bytes
+        return places
+
+    def _reasons(self, scored: ScoredSubmission) -> dict[int, str]:
+        names = dict(enumerate(self._delivery.scores.reasons))
+        return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
+
+    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str]) -> ReviewedSubmission:
+        submission = submission_number(scored.id)
+        contributor = parse_address(scored.contributor)
+        counts = Counter(verdicts.states(scored))
+        return ReviewedSubmission(
+            number=submission,
+            contributor=contributor,
+            paid_wei=scored.amount,
+            kept=counts[ItemState.KEPT],
+            flagged=counts[ItemState.FLAGGED],
+            dropped=counts[ItemState.DROPPED],
+            rejected=counts[ItemState.REJECTED],
+            unchecked=len(scored.unchecked),
+            reasons=self._delivery.scores.explain(scored),
+            is_dropped=verdicts.is_dropped(submission),
+            was_invited=scored.standing is not Standing.STRANGER,
+            invite_next=contributor in invitees,
+        )
+
+
+def apply_review(delivery: Delivery, ledger: Ledger) -> tuple[Manifest, Counter[str]]:
+    """Return the manifest of the kept items, and how many others were left out for each reason."""
+    verdicts = _read_verdicts(delivery, ledger)
+    left_out: Counter[str] = Counter()
+    entries = []
+    for submission, entry in delivery.entries.items():
+        kept = {}
+        for index, score in zip(entry.accepted, entry.scores, strict=True):
+            match verdicts.state(submission, index):
+                case ItemState.KEPT:
+                    kept[index] = score
+                case ItemState.FLAGGED:
+                    left_out[f"flagged as {verdicts.flags[Place(submission, index)][0]}"] += 1
+                case _:
+                    left_out["dropped in review"] += 1
+        if kept:
+            entries.append(replace(entry, accepted=tuple(kept), scores=tuple(kept.values())))
+    return replace(delivery.manifest, entries=tuple(entries)), left_out
+
+
+def _read_verdicts(delivery: Delivery, ledger: Ledger) -> _Verdicts:
+    return _Verdicts(ledger.flags(delivery.campaign), ledger.decisions(delivery.campaign))

@@ -1,0 +1,95 @@
+"""Find the job or campaign that an equal request has opened, so that repeating a request escrows nothing more."""
+
+import dataclasses
+import hashlib
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.lifecycle import current_phase
+from hydra_node.chain.enums import Kind
+from hydra_node.events import (
+    CampaignCreated,
+    JobCreated,
+)
+from hydra_node.roles.participant.listing import NOUN
+from hydra_node.session.session import Session
+
+_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "bond")
+
+
+def request_key(request: Any, currency: Currency, *inputs: str, **replaced: object) -> str:
+    """Return the idempotency key of a request that escrows a reward, so that repeating it escrows nothing more.
+
+    The transaction cannot serve as its own key, because the machine's measured speed enters the terms. The key is
+    therefore a digest of what the user asked for.
+
+    Args:
+        request: A dataclass. Fields at their default are omitted, so that new options change no key.
+        currency: That of its amounts, which count by their value.
+        *inputs: The fields that may name files or folders, which then count by their contents.
+        **replaced: What stands in for fields that JSON cannot hold.
+    """
+    chosen = _chosen(request, currency, replaced)
+    for name in chosen.keys() & inputs:
+        sources = chosen[name] if isinstance(chosen[name], tuple) else [chosen[name]]
+        chosen[name] = [_contents(Path(str(each)).expanduser()) or each for each in sources]
+    return hashlib.sha256(json.dumps(chosen, sort_keys=True, default=str).encode()).hexdigest()
+
+
+def _chosen(options: Any, currency: Currency, replaced: Mapping[str, object]) -> dict[str, Any]:
+    chosen = {}
+    for each in dataclasses.fields(options):
+        value = replaced.get(each.name, getattr(options, each.name))
+        if dataclasses.is_dataclass(value):
+            value = _chosen(value, currency, {})
+        elif each.name in _AMOUNTS and value != "":
+            value = currency.parse(str(value))
+        value = _canonical(value)
+        if value not in (each.default, {}):
+            chosen[each.name] = value
+    return chosen
+
+
+def _canonical(value: Any) -> Any:
+    """Give equal values one form: an edit from 2 to 2.0 must not escrow a second reward."""
+    match value:
+        case float() if value.is_integer():
+            return int(value)
+        case list() | tuple():
+            return tuple(map(_canonical, value))
+        case Mapping():
+            return {name: _canonical(part) for name, part in value.items()}
+    return value
+
+
+def _contents(path: Path) -> dict[str, str]:
+    """Return the digests of the regular files at or below `path`, by relative name. Hidden files do not count."""
+    names = (each.relative_to(path) for each in (path, *path.rglob("*")) if each.is_file())
+    digests = {}
+    for name in names:
+        if not any(part.startswith(".") for part in name.parts):
+            with (path / name).open("rb") as file:
+                digests[name.as_posix()] = hashlib.file_digest(file, "sha256").hexdigest()
+    return digests
+
+
+def resume_opening(session: Session, key: str) -> int | None:
+    """Report and return the job that an equal request has opened, if any."""
+    client = session.signer
+    number = actions.resume_opening(client, key)
+    if number is None:
+        return None
+    job = client.escrow.job(number)
+    text = (
+        f"this request has already opened {NOUN[job.kind]} {number} ({current_phase(client, number)}), so nothing "
+        "more is escrowed; to open another, add --request-id with a new name"
+    )
+    if job.kind == Kind.CAMPAIGN:
+        session.report(CampaignCreated(text, number, job.reward, resumed=True, job=number))
+    else:
+        session.report(JobCreated(text, job.reward, resumed=True, job=number))
+    return number

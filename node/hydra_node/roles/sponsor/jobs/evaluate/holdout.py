@@ -1,0 +1,159 @@
+"""Read a test set with the columns of a job's training data. Nothing here adds it to a block store."""
+
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from typing import Self
+
+from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
+from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with_role
+from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
+from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers.table import Table
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor.jobs.evaluate import groups
+from hydra_node.roles.sponsor.jobs.evaluate.groups import Group
+from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+
+MAX_ROWS = 1_000_000
+MAX_GROUP_COLUMNS = 8
+
+
+@contextmanager
+def open_holdout(
+    ipfs: IpfsClient, holdout: Holdout, trained: Sequence[Column], report: Report, get_keys: KeyLookup = no_keys
+) -> Iterator[Table]:
+    """Scan a test set for a job that has `trained` on these columns. Of a source with splits, "test" is the default.
+
+    Raises:
+        InvalidDataError: The source is unreadable or too large.
+    """
+    options = holdout.options
+    for label in with_role(trained, "label"):
+        if "," in label.name:  # several columns of 0 and 1, which are merged as they are read
+            options = replace(options, label=options.label or label.name)
+    with ExitStack() as stack:
+        try:
+            preferred = replace(options, split=options.split or "test")
+            table = stack.enter_context(importing.scan(ipfs, holdout.source, preferred, report, get_keys))
+        except MissingSplitError:
+            table = stack.enter_context(importing.scan(ipfs, holdout.source, options, report, get_keys))
+        if table.count > MAX_ROWS:
+            expected = f"at most {MAX_ROWS:,}"
+            raise InvalidDataError(f"the test set has {table.count:,} rows", expected=expected, remedy="use a sample")
+        yield table
+
+
+@dataclass(frozen=True)
+class HoldoutRows:
+    """A test set as one job reads it. The rows themselves stay on disk. Create it with `read`.
+
+    Attributes:
+        table: The scanned source.
+        trained: The columns of the training data.
+        columns: The same columns by their names in `table`, with any further categories after the known ones.
+        places: Where each row is in the source.
+        classes: Each row's class. Empty unless the task is to predict one.
+        keys: How many rows have each input.
+        new_values: For each column, how many rows have a category that the training data lacks.
+    """
+
+    table: Table
+    trained: Sequence[Column]
+    columns: Mapping[str, Column]
+    places: list[str]
+    classes: list[str]
+    keys: Counter[bytes]
+    new_values: Counter[str]
+
+    @classmethod
+    def read(cls, table: Table, trained: Sequence[Column]) -> Self:
+        """Check every row. Raises InvalidDataError, which names the row and the column."""
+        columns = table.columns_like(trained)
+        labels = [each for each in columns.values() if each.role == "label" and each.kind == "category"]
+        inputs = _inputs(list(columns.values()))
+        new_categories = {
+            column.name: range(len(known.names), len(column.names))
+            for known, column in zip(trained, columns.values(), strict=True)
+            if column.kind == "category"
+        }
+        found = cls(table, trained, columns, [], [], Counter(), Counter())
+        for place, row in table.rows(columns):
+            found.places.append(place)
+            found.classes.extend(label.names[row[label.name]] for label in labels)
+            found.keys[row_key(inputs, row)] += 1
+            found.new_values.update(name for name, new in new_categories.items() if row[name] in new)
+        if not found.places:
+            raise InvalidDataError(f"{table.name} has no labeled rows", remedy="label them")
+        for label in with_role(trained, "label"):
+            if found.classes and set(label.names).isdisjoint(found.classes):
+                raise InvalidDataError(
+                    f"{table.name} has only classes that training lacks: {abbreviate(sorted({*found.classes}))}",
+                    expected=f"some rows of {abbreviate(label.names)}",
+                    remedy="name the classes alike in both",
+                )
+        return found
+
+    def __iter__(self) -> Iterator[Row]:
+        return (row for _, row in self.table.rows(self.columns))
+
+    def groupings(self, group_by: Sequence[str]) -> list[list[Group]]:
+        """Return each row's group, for each column to group by. Raises InvalidDataError."""
+        # Classes are reported anyway.
+        skipped = [name for name, column in self.columns.items() if column.role == "label" and self.classes]
+        columns = {name: self._group_column(name) for name in group_by if name not in skipped}
+        if len(columns) > MAX_GROUP_COLUMNS:
+            raise InvalidDataError(f"--group-by names {len(columns)} columns", expected=f"at most {MAX_GROUP_COLUMNS}")
+        rows = dict(self.table.rows(columns))
+        return [groups.by_column(each, [rows[place][each.name] for place in self.places]) for each in columns.values()]
+
+    def count_in(self, training: sharded.Dataset) -> int:
+        """Return how many rows have an input that also occurs in the training data."""
+        inputs = _inputs(training.columns)
+        shared = {key for row in training if (key := row_key(inputs, row)) in self.keys}
+        return sum(self.keys[key] for key in shared)
+
+    def warnings(self, overlap: int) -> list[str]:
+        """Say what the model cannot know of, and that it has seen `overlap` rows."""
+        found = []
+        if overlap:
+            share = f"{overlap:,} of the {len(self.places):,} test rows"
+            found.append(f"{share} also occur in the training data, so the results may be too good")
+        for known, column in zip(self.trained, self.columns.values(), strict=True):
+            new = column.names[len(known.names) :]
+            if new and column.role == "label":
+                found.append(f"rows count as wrong if the training data lacks their class: {abbreviate(new)}")
+            elif new:
+                # Warnings go into the model card, so they must not quote a private row's cells.
+                rows = self.new_values[column.name]
+                found.append(f"{rows:,} row(s) have a new value of {column.name!r}, which the model reads as missing")
+            elif column.missing and lacks_gaps(known):
+                found.append(f"the training data has no gaps in {column.name!r}, so the model reads them as the mean")
+        return found
+
+    def _group_column(self, name: str) -> Column:
+        """Return how to read a column's groups: as numbers, dates or names, and like the model if that reads it."""
+        suitable = [each for each, profile in self.table.profiles.items() if profile.scalars]
+        if name not in suitable:
+            raise InvalidDataError(
+                f"{self.table.name} has no column {name!r} to group by",
+                expected=f"one of {abbreviate(suitable, 30)}",
+                remedy="name one column in each --group-by, or add it to the test set; photos need a metadata.csv "
+                "with file_name, label and that column",
+            )
+        profile = self.table.profiles[name]
+        inferred = Column(name, "number", date=DateOrder.EVIDENT) if profile.has_dates else Column(name, profile.kind)
+        known = self.columns.get(name, inferred)
+        return Column(known.name, "number" if known.kind == "number" else "text", "unused", date=known.date)
+
+
+def lacks_gaps(column: Column) -> bool:
+    """Return whether a network has no feature for a gap in this column, because training had none."""
+    return column.kind == "number" and column.role == "input" and not (column.missing or column.date)
+
+
+def _inputs(columns: Sequence[Column]) -> list[Column]:
+    return [column for column in columns if column.role in ("input", "prompt")]

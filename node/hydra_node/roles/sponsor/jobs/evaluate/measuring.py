@@ -1,0 +1,143 @@
+"""From finished jobs and a test set to their outcomes. Everything blocks."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from hydra_node.compute.inputs import open_program
+from hydra_node.datasets import sharded
+from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.readers import Report
+from hydra_node.errors import HydraError, UnsupportedModelError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models import saving
+from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.recipe import ModuleRecipe
+from hydra_node.roles.sponsor.jobs import export
+from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics, wanted
+from hydra_node.roles.sponsor.jobs.evaluate.groups import Members
+from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
+from hydra_node.roles.sponsor.jobs.evaluate.predictions import KnownRecipe, Prediction, metric_of, predict
+from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Metric, Outcome
+from hydra_node.roles.sponsor.jobs.export import TrainedModel
+from hydra_node.system import filesystem
+
+
+class _Run(NamedTuple):
+    """What a job's model made of the test rows."""
+
+    job: int
+    metric: Metric
+    rows: HoldoutRows
+    predictions: list[Prediction]
+    warnings: list[str]
+
+    def scores(self) -> statistics.Scores:
+        if not self.rows.classes:
+            return np.array(self.predictions, np.float64)
+        pairs = zip(self.rows.classes, self.predictions, strict=True)
+        return np.array([actual == predicted for actual, predicted in pairs], np.float64)
+
+
+def measure(
+    ipfs: IpfsClient, models: Sequence[TrainedModel], holdout: Holdout, report: Report, get_keys: KeyLookup = no_keys
+) -> list[Outcome]:
+    """Return the outcome of each model on the same rows. The first is the baseline of the others.
+
+    Raises:
+        InvalidDataError: The test set does not fit a job's training data.
+        InvalidRequestError: The jobs have different tasks.
+        UnsupportedModelError: A job trained its sponsor's own module, or its model cannot be run.
+    """
+    recipes = [_recipe(ipfs, model) for model in models]
+    with open_holdout(ipfs, holdout, recipes[-1].columns, report, get_keys) as table:
+        # Every mistake of the user is found before the first model runs.
+        readings = [HoldoutRows.read(table, recipe.columns) for recipe in recipes]
+        _require_one_task(models, readings)
+        latest = readings[-1]
+        groupings = latest.groupings(holdout.group_by)
+        runs = [_run(ipfs, *each) for each in zip(models, recipes, readings, strict=True)]
+
+    common = [row for row in range(len(latest.places)) if all(run.predictions[row] is not None for run in runs)]
+    if not common:
+        raise InvalidRequestError("every test row is empty or too long for the model", remedy="use another test set")
+    label = next((column.name for column in with_role(latest.trained, "label")), "")
+    parts = groups.divide(common, groups.by_name(label, latest.classes), groupings)
+    first, *others = runs
+    name = Path(holdout.source).name
+    return [_outcome(name, parts, first, None), *(_outcome(name, parts, run, first) for run in others)]
+
+
+def _recipe(ipfs: IpfsClient, model: TrainedModel) -> KnownRecipe:
+    recipe = saving.read_recipe(open_program(ipfs, model.spec))
+    if isinstance(recipe, ModuleRecipe) or not recipe.columns:
+        raise UnsupportedModelError(
+            f"only its sponsor's own code can run the model of job {model.job_id} on a file",
+            remedy="load it with Job.load_into, and evaluate it in Python",
+        )
+    return recipe
+
+
+def _require_one_task(models: Sequence[TrainedModel], readings: Sequence[HoldoutRows]) -> None:
+    tasks = {}
+    for model, rows in zip(models, readings, strict=True):
+        labels = [f"{name!r} ({column.kind})" for name, column in rows.columns.items() if column.role == "label"]
+        # A loss per token means something else with another tokenizer.
+        tasks[model.job_id] = labels[0] if labels else f"the tokens of {model.spec.provenance.model}"
+    if len(set(tasks.values())) > 1:
+        described = ", ".join(f"job {job} predicts {task}" for job, task in tasks.items())
+        raise InvalidRequestError(f"the jobs cannot be compared: {described}", remedy="evaluate them one by one")
+
+
+def _run(ipfs: IpfsClient, model: TrainedModel, recipe: KnownRecipe, rows: HoldoutRows) -> _Run:
+    program = open_program(ipfs, model.spec)
+    # The export is what will be used, and it keeps nothing of a stranger's files that could run code.
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+        saving.save_model(program, export.read_trained(ipfs, model, program), folder)
+        predictions = predict(folder, recipe, iter(rows))
+    try:
+        warnings = rows.warnings(rows.count_in(sharded.open_dataset(ipfs, Cid.parse(model.spec.provenance.dataset))))
+    except HydraError as error:  # validators keep only the preprocessed samples
+        warnings = [*rows.warnings(0), f"it is unknown whether the test rows were trained on: {error.what}"]
+    return _Run(model.job_id, metric_of(recipe), rows, predictions, warnings)
+
+
+def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | None) -> Outcome:
+    overall, *slices = statistics.summarize(run.metric, parts, run.scores(), baseline.scores() if baseline else None)
+    slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
+    large = [each for each in slices if each.rows >= MIN_ROWS]
+    warnings = list(run.warnings)
+    skipped = len(run.predictions) - overall.rows
+    if skipped:
+        warnings.append(f"left out {skipped:,} test row(s) that are empty, or whose prompt is too long")
+
+    confusion = None
+    weak = []
+    if run.rows.classes:
+        used = parts[0].rows
+        confusion = statistics.confusion(
+            [run.rows.classes[row] for row in used], [str(run.predictions[row]) for row in used]
+        )
+        conditions = {part.name: part.conditions for part in parts}
+        weak = [(conditions[each.name], each.score) for each in large if each.score.value < 1]
+    unchecked = [
+        str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, run.rows.trained)
+    ]
+    return Outcome(
+        job=run.job,
+        baseline=baseline.job if baseline else None,
+        test=test,
+        metric=run.metric,
+        overall=overall,
+        slices=slices,
+        worst=large[0] if large else None,
+        confusion=confusion,
+        wants=wanted.suggest(weak, overall.score.value, run.rows.trained),
+        uncheckable=unchecked,
+        warnings=warnings,
+    )

@@ -1,0 +1,65 @@
+"""The test set that each job was given, and its latest outcome. Both are private files, which no node serves."""
+
+import hashlib
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TypeVar
+
+import msgspec
+
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+from hydra_node.system import filesystem
+
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True)
+class Holdout:
+    """A test set: its absolute path, hub name or CID, the columns that define its groups, and how to read it."""
+
+    source: str
+    group_by: tuple[str, ...]
+    options: ReadOptions
+
+
+def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:
+    """Remember where a job's test set is. The spec identifies the job, which may have no number yet."""
+    _save(_file(home, "test-sets", spec_hash), holdout)
+
+
+def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
+    """Return what `save_holdout` has stored, if anything."""
+    return _load(_file(home, "test-sets", spec_hash), Holdout)
+
+
+def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
+    """Remember the outcome of the trained parameters with the CID `checkpoint`, in place of any earlier one."""
+    _save(_file(home, "outcomes", checkpoint.encode()), outcome)
+
+
+def load_outcome(home: Path, checkpoint: str) -> Outcome | None:
+    """Return what `save_outcome` has stored, if anything."""
+    return _load(_file(home, "outcomes", checkpoint.encode()), Outcome)
+
+
+def _file(home: Path, folder: str, key: bytes) -> Path:
+    # Validators name the checkpoint, so it could be any text.
+    return home / folder / f"{hashlib.sha256(key).hexdigest()}.json"
+
+
+def _save(file: Path, record: Holdout | Outcome) -> None:
+    filesystem.private_directory(file.parent)
+    filesystem.write_private(file, msgspec.json.encode(record))
+
+
+def _load(file: Path, kind: type[T]) -> T | None:
+    try:
+        return msgspec.json.decode(filesystem.read_shared(file), type=kind)
+    except FileNotFoundError:
+        return None
+    except (OSError, msgspec.DecodeError, RecursionError) as error:  # an export must not fail because of an evaluation
+        _log.warning("ignoring %s: %s", file, error)
+        return None

@@ -1,0 +1,56 @@
+"""Turn a model's weakest slices into the `--want` of the next campaign."""
+
+import csv
+import io
+import re
+from collections.abc import Iterable, Sequence
+
+from hydra_node.datasets.columns import Column
+from hydra_node.protocol.campaigns.wants import Condition
+from hydra_node.roles.sponsor.jobs.evaluate.groups import MISSING, Group
+from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate
+
+_SYNTAX_IN_NAME = re.compile(r"[=<>]|!$|:\s")
+_SYNTAX_IN_VALUE = re.compile(r"^=|\sand\s.*[=<>]|[\s+]\d+%$")
+_MAX_SUGGESTED = 3
+
+
+def suggest(weakest_first: Iterable[tuple[Group, Estimate]], overall: float, columns: Sequence[Column]) -> list[str]:
+    """Ask for the weakest group, and for others that are about as weak and clearly below the `overall` accuracy.
+
+    Of each group, only those conditions are named that a campaign with the training data's `columns` can check.
+    """
+    chosen: list[list[Condition]] = []
+    about_as_weak = 1.0
+    for group, accuracy in weakest_first:
+        conditions = [each for each in group if is_checkable(each, columns)]
+        if not conditions or any(_is_nested(conditions, other) for other in chosen):
+            continue
+        assert accuracy.high is not None  # an accuracy always has an interval
+        if not chosen:
+            about_as_weak = accuracy.high
+            chosen.append(conditions)
+        elif accuracy.value <= about_as_weak and accuracy.high < overall:
+            chosen.append(conditions)
+        if len(chosen) == _MAX_SUGGESTED:
+            break
+    return [_spell(each) for each in chosen]
+
+
+def is_checkable(condition: Condition, columns: Sequence[Column]) -> bool:
+    """Return whether `--want` can state a condition. Validators see only an item's class and its cells."""
+    if condition.value == MISSING or not str(condition).isprintable():
+        return False
+    if _SYNTAX_IN_NAME.search(condition.subject) or _SYNTAX_IN_VALUE.search(condition.value):
+        return False
+    return any(column.name == condition.subject and column.kind in ("category", "number") for column in columns)
+
+
+def _is_nested(first: Sequence[Condition], second: Sequence[Condition]) -> bool:
+    return set(first) <= set(second) or set(second) <= set(first)
+
+
+def _spell(conditions: Sequence[Condition]) -> str:
+    line = io.StringIO()
+    csv.writer(line, lineterminator="").writerow(map(str, conditions))
+    return line.getvalue()

@@ -1,0 +1,172 @@
+"""What a sponsor offers for a training job, and the on-chain terms that follow from it."""
+
+from typing import NamedTuple
+
+from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.projection import validator_weights
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.compute.spec import TrainingSpec, make
+from hydra_node.errors import InvalidOptionError
+from hydra_node.protocol.jobs import deterrence, estimate, pricing
+from hydra_node.protocol.jobs.estimate import Estimate
+from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.terms import (
+    BOND_DIVISOR,
+    Offer,
+    check_training,
+    committee_collateral,
+    default_window,
+    usual_stake,
+    validator_stake,
+)
+from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.roles.sponsor.jobs.request import PaymentOptions
+
+DEVNET_REWARD = "2000"
+JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
+MIN_FEE_MULTIPLE = 4  # of the deployment's minimum fee, as in TrainingRegistry
+
+
+def parse_reward(client: ChainClient, reward: Amount) -> int:
+    """Return a job's reward in wei. Raises InvalidOptionError if it is missing where tokens may be worth something."""
+    if reward == "" and client.deployment.chain_id not in LOCAL_CHAINS:
+        raise InvalidOptionError(
+            "the job has no reward", remedy=f"pass --reward with the amount of {client.currency.symbol} to escrow"
+        )
+    return positive_amount(DEVNET_REWARD if reward == "" else reward, client.currency)
+
+
+class Quote(NamedTuple):
+    """The final spec, its checked terms, what a trainer needs for it, and its cost in wei.
+
+    The `overhead` is what all `validators` are expected to compute, as a share of what all trainers do.
+    """
+
+    spec: TrainingSpec
+    offer: Offer
+    terms: TrainingTerms
+    needs: Estimate
+    trainer_pay: int
+    opening_fee: int
+    validators: int
+    overhead: float
+
+    @property
+    def cost(self) -> int:
+        """What the sponsor spends if the job completes."""
+        return self.trainer_pay + self.offer.validator_fee + self.opening_fee
+
+
+def quote(
+    client: ChainClient,
+    reward: int,
+    payment: PaymentOptions,
+    spec: TrainingSpec,
+    samples_per_s: float,
+    *,
+    input_bytes: int,
+    worst_step_seconds: float = 0.0,
+) -> Quote:
+    """Fill in the terms that the sponsor left open, and check all of them against the deployment. Moves no funds.
+
+    Args:
+        client: The sponsor's chain client.
+        reward: The wei to escrow.
+        payment: The sponsor's choices.
+        spec: The planned job.
+        samples_per_s: Throughput of one trainer.
+        input_bytes: Size of the job's program and dataset.
+        worst_step_seconds: One trainer's time for the costliest step, if that has been measured.
+
+    Raises:
+        InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
+        InvalidTermsError: The reward does not cover the job, or the deployment does not admit the terms.
+        HydraError: The stake would not deter cheating.
+    """
+    currency = client.currency
+    samples = spec.steps * spec.global_batch
+    limits = client.escrow.limits()
+    if payment.audit_rate is not None:
+        spec = make(**spec.to_dict() | {"audit_rate": payment.audit_rate})
+
+    def chosen(amount: Amount) -> int:
+        return positive_amount(amount, currency) if amount != "" else 0
+
+    market = _market(client, reward)
+    choices = pricing.Choices(reward, chosen(payment.validator_fee), chosen(payment.rate), chosen(payment.min_stake))
+    terms, pay, fee, overhead = pricing.price(spec, samples_per_s, market, choices)
+    if not pay:
+        raise InvalidOptionError(
+            "the reward leaves no pay for trainers",
+            expected=f"more than the validator fee of {currency.format(fee, 'up')}, "
+            f"by at least {currency.format(1)} for each of the {samples:,} samples",
+            remedy="raise --reward",
+        )
+    least_reward = market.least_fee * 100 // pricing.MAX_FEE_PERCENT
+    if reward < least_reward:  # the contracts would blame the fee, although no fee fits
+        raise InvalidOptionError(
+            f"a reward of {currency.format(reward)} is too small for this deployment",
+            expected=f"at least {currency.format(least_reward, 'up')}",
+            remedy="raise --reward",
+        )
+    if pay + fee > reward and not choices.fee:
+        raise InvalidOptionError(
+            f"the reward of {currency.format(reward)} does not cover {samples} samples and their audits",
+            expected=f"{currency.format(pricing.ample_reward(pay, market), 'up')}, of which any rest is refunded",
+            remedy="increase the reward, or lower --rate",
+        )
+
+    clock = clock_of(market.chain_id)
+    needs = estimate.estimate(spec, terms, samples_per_s, input_bytes, market.validators)
+    certifying = estimate.certification_seconds(spec, terms, clock)
+    needs = needs._replace(
+        lan_seconds=max(needs.lan_seconds, certifying), slow_link_seconds=max(needs.slow_link_seconds, certifying)
+    )
+    audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
+    slow_validator = samples_per_s / estimate.TIME_MARGIN
+    catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
+    worst_replay = estimate.replay_window(estimate.TIME_MARGIN * worst_step_seconds)
+    demanded = max(catch_up, worst_replay, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
+    ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
+    window = payment.window or default_window(client, ample)
+    training_seconds = needs.slow_link_seconds
+    join_seconds = min(JOIN_SECONDS, limits.max_duration // 2)
+    working = join_seconds + estimate.with_margin(training_seconds, limits.max_duration - join_seconds)
+    # Trainers stop a window before the deadline, which must be at most half of the duration.
+    with_closing = max(working, window) + window
+    duration = max(working, min(with_closing, limits.max_duration))
+    offer = Offer(reward, fee, payment.duration or duration, window)
+
+    check_training(client, offer, terms, samples)
+    deterrence.check(spec, terms, currency)
+    return Quote(spec, offer, terms, needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
+
+
+def count_auditors(client: ChainClient) -> int:
+    """Return the largest possible number of validators in a drawn committee."""
+    client.history.refresh()
+    return min(len(validator_weights(client.history)), client.committees.tickets())
+
+
+def highest_accepted_stake(client: ChainClient) -> int:
+    """Return the highest trainer stake, in wei, whose bond a validator of average stake risks by default."""
+    average = validator_stake(client) // (count_auditors(client) or 1)
+    return int(BOND_DIVISOR * deterrence.MAX_BOND_SHARE * average)
+
+
+def _market(client: ChainClient, reward: int) -> pricing.Market:
+    validators = count_auditors(client) or 1
+    # A member that cannot post an accusation's bond declines. Half of the average is left for the smaller ones.
+    spare_stake = max(0, validator_stake(client) - committee_collateral(client, reward))
+    bond = spare_stake // validators // 2
+    return pricing.Market(
+        chain_id=client.deployment.chain_id,
+        validators=validators,
+        unit=client.currency.unit,
+        least_fee=MIN_FEE_MULTIPLE * client.escrow.limits().min_validator_fee,
+        usual_stake=usual_stake(client),
+        highest_stake=min(
+            BOND_DIVISOR * bond, highest_accepted_stake(client) // 2, client.training.max_trainer_stake()
+        ),
+    )

@@ -1,0 +1,236 @@
+"""Replay a training job's certified steps on this machine, and accuse a false one."""
+
+import asyncio
+import time
+from dataclasses import dataclass
+from datetime import timedelta
+
+from hydra_node import events
+from hydra_node.chain.bindings.events import Accused
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.compute.engine.model import check_first_gradient
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import Busy, Listener, Notice, Replaying, Topic
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.p2p.host import Host
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs import registration
+from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
+from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
+from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.runner import accusations, verification
+from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.runner.verification import CertifiedJob, FalseStep, Progress, SavedProgress
+from hydra_node.session.node import Node
+from hydra_node.session.operation import if_interrupted
+from hydra_node.system import terminal
+
+PROGRESS_SECONDS = 5.0
+
+
+@dataclass
+class _ProgressLines:
+    """Reports how far a replay from `first` to `stop` has got, every few seconds."""
+
+    listener: Listener
+    first: int
+    stop: int
+    started: float
+    next_line_at: float = 0.0
+
+    def report(self, done: int) -> None:
+        now = time.monotonic()
+        if now < self.next_line_at:
+            return
+        self.next_line_at = now + PROGRESS_SECONDS
+        left = round((now - self.started) * (self.stop - done) / (done - self.first))
+        text = f"replayed {done:,} of {self.stop:,} steps; about {timedelta(seconds=left)} left"
+        self.listener(Replaying(text, done, self.stop, left))
+
+
+@dataclass(frozen=True)
+class JobVerification:
+    """One replay of a job.
+
+    Attributes:
+        node: Stores the job's inputs and the progress.
+        client: Reads the chain. It needs a wallet only if `may_accuse` is set.
+        number: The job's ID.
+        report: Receives the progress and the verdict.
+        threads: The CPU threads that compute.
+        may_accuse: Whether the user has agreed to a bond.
+    """
+
+    node: Node
+    client: ChainClient
+    number: int
+    report: Listener
+    threads: int = 1
+    may_accuse: bool = False
+
+    async def run(self, first: int, stop: int | None) -> bool:
+        """Verify the steps from `first` to before `stop`, by default the last, and return whether all is true."""
+        # Validators can fetch evidence only from a running node.
+        peer = self.node.shared(self.client) if self.may_accuse else self.node.guest(self.client)
+        async with peer as host:
+            with settlements.fetching_result(self.client.history, self.number, f"part of job {self.number}"):
+                try:
+                    with JobSandbox() as sandbox:
+                        is_true = await self._verify(host, sandbox, first, stop)
+                except (InvalidStepError, InvalidEvidenceError) as error:
+                    self._blame_committee(error.what)
+                    is_true = False
+            await asyncio.to_thread(tags.discard, host.store, lambda name: name.startswith(f"verify/{self.number}/"))
+        return is_true
+
+    async def _verify(self, host: Host, sandbox: JobSandbox, first: int, stop: int | None) -> bool:
+        self.report(Busy("waiting for the job's model and data"))
+        certified = await asyncio.to_thread(
+            CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads
+        )
+        result = await asyncio.to_thread(self._latest_result, host)
+        stop = self._end_of_range(certified, result, first, stop)
+        spec = certified.model.program.spec
+        # A faulty machine would find true steps false, and lose its bond.
+        await asyncio.to_thread(check_first_gradient, certified.model, certified.samples)
+
+        saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
+        progress = await self._start(host, certified, saved, first, stop)
+        lines = _ProgressLines(self.report, progress.state.step, stop, time.monotonic())
+        with if_interrupted(
+            self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
+        ):
+            false_step = await verification.verify(certified, progress, stop, saved=saved, on_step=lines.report)
+        if false_step is not None:
+            sandbox.close()  # an accusation may take hours
+            await self._handle_false_step(host, false_step, progress.state)
+            return False
+
+        has_model = bool(result.model) and result.steps == stop
+        if has_model:
+            await asyncio.to_thread(verification.check_model, certified, result.model, progress.state)
+        self._report_success(progress, result.model if has_model else None)
+        return True
+
+    def _latest_result(self, host: Host) -> SettlementDocument:
+        rounds = settlements.settled_rounds(self.client.history, self.number)
+        return settlements.read(host.ipfs, rounds[-1]) if rounds else SettlementDocument([])
+
+    def _end_of_range(self, certified: CertifiedJob, result: SettlementDocument, first: int, stop: int | None) -> int:
+        """Return where to stop. A closing round may leave certified steps out of the model, and so does this."""
+        if result.steps > certified.head.step:
+            raise InvalidEvidenceError(f"the result pays for {result.steps:,} steps, more than are certified")
+        last = result.steps if result.model else certified.head.step
+        if last == 0:
+            raise HydraError(
+                f"job {self.number} has no certified step", remedy=f"see: hydra-node job show {self.number}"
+            )
+        if stop is None:
+            stop = last
+        if not first < stop <= last:
+            raise InvalidOptionError(f"job {self.number} has {last:,} certified steps", expected=f"--steps in 0:{last}")
+        return stop
+
+    async def _start(
+        self, host: Host, certified: CertifiedJob, saved: SavedProgress, first: int, stop: int
+    ) -> Progress:
+        """Return the nearest state from which the range can be reached, and say where it came from."""
+        progress = await asyncio.to_thread(saved.nearest, certified, first, stop, self.threads)
+        source, origin = "saved", "the state that an earlier run saved"
+        nearer = range(progress.state.step + 1 if progress else 1, first + 1)
+        if nearer:
+            self.report(Busy("waiting for a state from the validators"))
+            state = await verification.download_nearest(
+                host, self.client, certified, nearer, self.node.folder, threads=self.threads
+            )
+            if state is not None:
+                progress = Progress(state.step, state)
+                source, origin = "validator", "a validator's state, which has the certified digest"
+        if progress is None:
+            progress = Progress(0, await asyncio.to_thread(TrainState.initial, certified.model.program, self.threads))
+            source, origin = "initial", "the initial weights"
+        step = progress.state.step
+        self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))
+        return progress
+
+    def _report_success(self, progress: Progress, model: str | None) -> None:
+        stop = progress.state.step
+        digest = progress.state.digest().hex()
+        text = f"steps {progress.since:,} to {stop - 1:,} are true, and lead to the state {digest}"
+        if model:
+            text += f"\nthe published model {model} holds these parameters"
+        self.report(events.Verified(text, job=self.number, first=progress.since, stop=stop, state=digest, model=model))
+
+    def _blame_committee(self, fault: str) -> None:
+        text = (
+            f"FAILED: {fault}\nthe committee signed this, so there is no trainer to accuse; "
+            f"while a result can be appealed, run: hydra-validator verify {self.number} --appeal"
+        )
+        self.report(Notice(text, Topic.INVALID_CERTIFICATE, job=self.number))
+
+    async def _handle_false_step(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
+        culprits = {wallet: offence.value for wallet, offence in false_step.culprits.items()}
+        offences = "; ".join(f"{wallet} {offence}" for wallet, offence in culprits.items())
+        text = f"FAILED: step {state.step:,} is false: {offences}"
+        self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits))
+
+        at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
+        if not at_stake:
+            self.report(
+                Notice("it is too late to accuse: no culprit has stake left in this job", Topic.NOBODY_TO_ACCUSE)
+            )
+        elif self.may_accuse:
+            await self._accuse(host, false_step, state)
+        else:
+            bond = await asyncio.to_thread(self.client.training.bond_of, self.number)
+            command = f"hydra-node job verify {self.number} --steps {state.step}:{state.step + 1} --accuse"
+            text = f"to accuse it for a bond of {self.client.currency.format(bond, 'up')}, run: {command}"
+            self.report(events.MayAccuse(text, job=self.number, bond_wei=bond, command=command))
+
+    def _stake_of(self, wallets: list[str]) -> int:
+        """Return the stake that an accusation of some trainers could still slash, in wei."""
+        if self.client.escrow.job(self.number).ended_at:
+            return 0
+        return sum(self.client.training.trainer(self.number, wallet).allocation for wallet in wallets)
+
+    async def _accuse(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
+        """Accuse a step, and serve the evidence until a final round has judged it."""
+        tag = f"verify/{self.number}/evidence"
+        cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.charge, state, tag)
+        accused = await asyncio.to_thread(self._send_accusation, cid)
+        text = f"accusation {accused.number} by {accused.accuser} names this step; serving it until it is judged"
+        self.report(events.Accused(text, job=self.number, number=accused.number, cid=cid, bond_wei=accused.bond))
+
+        def is_judged(_job: object) -> bool:
+            return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
+
+        with if_interrupted(
+            self.report,
+            Notice(
+                "the bond is lost unless validators get the evidence: repeat the command",
+                Topic.INTERRUPTED,
+                job=self.number,
+            ),
+        ):
+            await lifecycle.wait_for(self.client, self.number, is_judged, "the accusation was judged")
+        outcome = outcome_of(self.client.history, accused)
+        text = f"the accusation {outcome}"
+        if outcome is not AccusationOutcome.DISMISSED and accused.accuser == self.client.address:
+            bond = self.client.currency.format(accused.bond, "exact")
+            unstake = self.client.command(f"unstake {terminal.quote(bond)}")
+            text += f"; to get the bond back, run: {unstake}"
+        self.report(events.Judged(text, job=self.number, number=accused.number, outcome=outcome.name.lower()))
+
+    def _send_accusation(self, cid: str) -> Accused:
+        """Return this wallet's accusation that names a file. Unless one stands, stake the bond and make it."""
+        history = self.client.history
+        history.refresh()
+        own = {"job_id": self.number, "accuser": self.client.address, "cid": cid}
+        if accusations.may_accuse(self.client, self.number, cid):
+            registration.stake_up_to(self.client, self.client.training.bond_of(self.number))
+            accusations.accuse(self.client, self.number, Role.TRAINER, cid)
+            history.refresh()
+        return history.find(Accused, final=False, **own)[-1]

@@ -1,0 +1,206 @@
+"""Accusations: a file with one signed step and the state before it, named on chain against a bond."""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Self
+
+import msgspec
+
+from hydra_node.allreduce.core import record as records
+from hydra_node.chain.bindings.events import Accused
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.enums import Role
+from hydra_node.compute.engine.model import FlatModel, Model
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.job import TrainingJob, swarm_id
+from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.protocol.jobs.segments import (
+    MAX_STEP_BYTES,
+    InvalidEvidenceError,
+    InvalidStepError,
+    SignedStep,
+    check_signed,
+    decode_canonical,
+    read_evidence,
+    store_evidence,
+)
+from hydra_node.runner.replay import Offence, false_sample_counts, replay, replay_contribution, sampler_after
+
+_LENGTH_BYTES = 8
+_MAX_CHARGE_BYTES = 2 * MAX_STEP_BYTES  # a step of the largest size leaves room to name its contributors again
+
+
+class Charge(msgspec.Struct, frozen=True):
+    """What an accusation says is false. Voters replay nothing else, so the rest of the step cannot shield a culprit.
+
+    Attributes:
+        step: The accused step.
+        contributors: The peers whose contributions are accused. If empty, the whole step is, with its sums.
+    """
+
+    step: SignedStep
+    contributors: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, step: SignedStep, culprits: Mapping[str, Offence]) -> Self:
+        """Return the narrowest charge that convicts `culprits`, given by peer. A false sum needs the whole step."""
+        if Offence.SUM in culprits.values():
+            return cls(step)
+        return cls(step, frozenset(culprits))
+
+
+@dataclass(frozen=True, slots=True)
+class Judgment:
+    """The outcome of an accusation. One without culprits is dismissed.
+
+    Attributes:
+        culprits: The offence of each convicted trainer, by wallet.
+        step: The number of the accused step.
+        record: The digest of its record, which may or may not be a certified one.
+    """
+
+    culprits: Mapping[str, Offence] = field(default_factory=dict)
+    step: int = 0
+    record: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """An accusation, with what the chain said about the job when it was made.
+
+    Attributes:
+        cid: The accuser's file.
+        swarms: The IDs of the job's attempts.
+        wallets: The wallet of each trainer's peer.
+        slashed: The wallets that had already lost their stake.
+    """
+
+    cid: str
+    swarms: frozenset[bytes]
+    wallets: dict[str, str]
+    slashed: frozenset[str]
+
+    @classmethod
+    def of(cls, client: ChainClient, accused: Accused) -> Self:
+        enrollment = enrollment_of(client, accused.job_id, before=accused)
+        attempts = head_of(client.history, accused.job_id, before=accused).attempt
+        swarms = frozenset(swarm_id(client, accused.job_id, attempt) for attempt in range(1, attempts + 1))
+        return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
+
+
+def evidence_limit(spec: TrainingSpec) -> int:
+    """Return the most bytes that an accusation's file may have."""
+    return _LENGTH_BYTES + _MAX_CHARGE_BYTES + max_state_bytes(spec)
+
+
+def encode_evidence(charge: Charge, state: TrainState) -> list[memoryview]:
+    """Return the consecutive parts of the file from which anyone can replay a step. They alias `state`."""
+    header = msgspec.msgpack.encode(charge, order="deterministic")
+    return [memoryview(len(header).to_bytes(_LENGTH_BYTES) + header), *state.buffers()]
+
+
+def read_step(file: Path) -> SignedStep:
+    """Return only the step in a file of evidence that this machine has written. Blocking."""
+    with file.open("rb") as opened:
+        header_bytes = int.from_bytes(opened.read(_LENGTH_BYTES))
+        return decode_canonical(opened.read(header_bytes), Charge).step
+
+
+def publish_evidence(ipfs: IpfsClient, charge: Charge, state: TrainState, tag: str) -> str:
+    """Store the file that proves a step false, keep it as `{tag}/evidence/{cid}`, and return its CID. Blocking."""
+    return store_evidence(ipfs, encode_evidence(charge, state), f"{tag}/evidence")
+
+
+def may_accuse(client: ChainClient, job_id: int, cid: str) -> bool:
+    """Return whether a wallet has not named a file yet, or only in accusations that have closed without any effect."""
+    earlier = client.history.find(Accused, job_id=job_id, accuser=client.address, cid=cid)
+    return all(outcome_of(client.history, each) is AccusationOutcome.CLOSED for each in earlier)
+
+
+def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | None:
+    """Accuse the step in a published file. Blocking. The caller must serve the file until validators have it.
+
+    Args:
+        client: The accuser's client.
+        job_id: The job.
+        role: The role whose unallocated stake pays the bond.
+        cid: The result of `publish_evidence`.
+
+    Returns:
+        The event, or None if this accuser has already named this file, unless that accusation was left undecided.
+        Another's accusation does not count, since it may have come too early.
+
+    Raises:
+        RevertedError: The stake does not cover the bond, the quota is used up, or accusations have closed.
+    """
+    client.history.refresh()
+    if not may_accuse(client, job_id, cid):
+        return None
+    return client.training.accuse(job_id, role, cid).event(Accused)
+
+
+def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> Judgment:
+    """Replay what is accused. Every machine that has the file reaches the same judgment. Blocking.
+
+    Raises:
+        StorageError: No peer provides the file, or the local store failed.
+    """
+    try:
+        charge, state = parse_evidence(read_evidence(ipfs, case.cid, evidence_limit(job.spec)), model)
+        step = charge.step
+        check_signed(step, case.swarms, case.wallets, model.size)
+        sampler_after(job.spec, state, step.record)  # bounds the work
+        slashed = {peer for peer, wallet in case.wallets.items() if wallet in case.slashed}
+        found = _find_culprits(job, model, charge, state, slashed)
+    except (InvalidEvidenceError, InvalidStepError):
+        return Judgment()
+    offences = {case.wallets[peer]: offence for peer, offence in found.items()}
+    # Otherwise an account without stake could be accused for ever, at no cost.
+    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in case.slashed}
+    return Judgment(culprits, step.record.step, records.digest(step.record))
+
+
+def _find_culprits(
+    job: TrainingJob, model: Model, charge: Charge, state: TrainState, slashed: Collection[str]
+) -> dict[str, Offence]:
+    """Return each culprit's offence by peer. A wrong number of samples convicts without a replay."""
+    record = charge.step.record
+    miscounted = false_sample_counts(record)
+    if not charge.contributors:
+        # A peer that has nothing left to lose must not stand in for the other culprits.
+        if miscounted.keys() - slashed:
+            return miscounted
+        return replay(model, job.samples, state, charge.step).culprits
+
+    culprits = {}
+    for peer, samples in zip(record.contributors, record.samples, strict=True):
+        if peer not in charge.contributors:
+            continue
+        if peer in miscounted:
+            culprits[peer] = miscounted[peer]
+        elif samples:
+            culprits |= replay_contribution(model, job.samples, state, record, peer).culprits
+    return culprits
+
+
+def parse_evidence(data: bytes, model: Model) -> tuple[Charge, TrainState]:
+    """Decode the output of `encode_evidence`. Raises InvalidEvidenceError."""
+    header_bytes = int.from_bytes(data[:_LENGTH_BYTES])
+    if header_bytes > _MAX_CHARGE_BYTES:
+        raise InvalidEvidenceError(f"the accused step has {header_bytes:,} bytes")
+    body = memoryview(data)[_LENGTH_BYTES:]
+    charge = decode_canonical(body[:header_bytes], Charge)
+    serialized = body[header_bytes:]
+    try:
+        state = TrainState.from_bytes(model.program, serialized)
+    except InvalidStateError as error:
+        raise InvalidEvidenceError(f"the accused state is malformed: {error.what}") from error
+    state_header = state.buffers()[0]
+    if serialized[: len(state_header)] != state_header:  # as in `decode_canonical`
+        raise InvalidEvidenceError("the accused state is not encoded canonically")
+    return charge, state

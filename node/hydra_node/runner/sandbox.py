@@ -1,0 +1,321 @@
+"""Use a stranger's job without parsing its files or running its graphs in the process that holds the wallet.
+
+`JobSandbox.open` returns a model and samples that behave like local ones, but pass each call to a child process.
+Only arrays of numbers and the checked manifest come back. See decision 0131.
+
+Example:
+    >>> with JobSandbox() as sandbox:
+    ...     model, samples = sandbox.open(host.ipfs, spec, WorkerOptions())
+    ...     gradient = model.gradient(samples.draw_first(spec, 32))
+"""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import CancelledError
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Self, TypeVar
+
+from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.kernels import compile_kernels
+from hydra_node.compute.engine.layout import MicroBatch, ProgramLayout
+from hydra_node.compute.engine.model import Gradient, Model
+from hydra_node.compute.engine.workload import WorkerOptions
+from hydra_node.compute.exact.execution import CPU, cancellation_check
+from hydra_node.compute.inputs import input_bytes
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets.sharded import CACHE_BYTES
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.piped import BlockService
+from hydra_node.runner import sandboxed
+from hydra_node.runner.allowance import BASE_BYTES, COMPILE_SECONDS, TIME_TOLERANCE, Allowance, reading_limits
+from hydra_node.system import allocator
+from hydra_node.system.sandbox import wire
+from hydra_node.system.sandbox.confinement import Grant, Reach
+from hydra_node.system.sandbox.process import CallLimits, Child, Clock, CouldNotCheckError, LimitExceededError
+
+MAX_CRASHES = 3  # in one call
+
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+
+
+class RunawayJobError(HydraError):
+    """A job takes far more time or memory than was counted for it, or crashes every sandbox."""
+
+
+@dataclass
+class _Job:
+    """What a new child needs in order to take over.
+
+    Attributes:
+        vectors: The model-sized buffers that the parent has yet to allocate.
+        has_overrun: Whether a child has exceeded its limits.
+        is_on_fallback: Whether it now runs on one CPU thread, whatever `worker` says.
+    """
+
+    blocks: BlockService
+    spec: TrainingSpec
+    input_bytes: int
+    worker: WorkerOptions
+    vectors: int = profiler.TRAINER_VECTORS
+    has_overrun: bool = False
+    is_on_fallback: bool = False
+
+
+class JobSandbox:
+    """The child process of one job, which is replaced if it dies. Calls block, and take turns.
+
+    Attributes:
+        cpu_seconds: The CPU time of the children's calls so far, without loading.
+        is_closed: Whether `close` was called. Calls then raise `concurrent.futures.CancelledError`.
+    """
+
+    def __init__(self, *, extra_seconds: float = 0.0) -> None:
+        self._extra_seconds = extra_seconds  # see `Allowance`
+        self.cpu_seconds = 0.0
+        self.is_closed = False
+        self._job: _Job | None = None
+        self._reach = Reach.CPU
+        self._child: Child | None = None
+        self._allowance: Allowance | None = None  # set once the child has loaded the job
+        self._turn = threading.RLock()
+        self._starting = threading.Lock()
+
+    def warm_up(self, device: str) -> None:
+        """Start the child for a `device`, which takes a second, before the job is known. Closing merely ends this."""
+        with self._turn, contextlib.suppress(CancelledError):
+            if self._job is None:
+                self._confine_for(device)
+            self._check_machine()
+
+    def open(self, ipfs: IpfsClient, spec: TrainingSpec, worker: WorkerOptions) -> tuple[Model, SampleSource]:
+        """Load a job, unless it is loaded with the same options.
+
+        Args:
+            ipfs: Holds the job's inputs.
+            spec: The job's spec.
+            worker: The device and the limits. The limit on memory covers this process too.
+
+        Returns:
+            A new model with the initial weights, and the training split. Using them may raise the same errors.
+
+        Raises:
+            RunawayJobError: The job should be dropped.
+            CouldNotCheckError: This machine cannot run any sandbox at present.
+            InsufficientMemoryError: What is counted for it is not available.
+            HydraError: An input is invalid or unavailable, or this machine's arithmetic is wrong.
+        """
+        worker = replace(worker, remote=None)
+        with self._turn:
+            if self._job is not None and (self._job.spec, self._job.worker) != (spec, worker):
+                self._kill()
+                self._job = None
+            if self._job is None:
+                blocks = BlockService(ipfs)
+                blocks.allow(spec.program, spec.dataset)
+                self._job = _Job(blocks, spec, input_bytes(ipfs, spec), worker)
+            summary = self._persist(lambda _job, allowance: allowance.summary)
+        program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
+        train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
+        return _SandboxedModel(program, program.read_parameters(), worker.threads), train
+
+    def read(self, call: partial[T], samples: int = 0) -> T:
+        """Call a function in the child that reads the open job's files, or some of its `samples`."""
+        return self._persist(lambda job, allowance: self._ask(call, _limits(job, allowance, samples)))
+
+    def convert(self, call: partial[T], memory: int) -> T:
+        """Like `read`, for a function that briefly takes `memory` more bytes."""
+
+        def attempt(job: _Job, allowance: Allowance) -> T:
+            usual = _limits(job, allowance)
+            limits = usual._replace(memory=usual.memory + memory)
+            result = self._ask(call, limits)
+            self._ask(partial(allocator.release_freed_memory), limits)
+            return result
+
+        return self._persist(attempt)
+
+    def compute(self, call: partial[T], buckets: Sequence[int]) -> T:
+        """Call a function of `sandboxed` that runs the gradient graph of each of the `buckets`."""
+
+        def attempt(job: _Job, allowance: Allowance) -> T:
+            child = self._running_child()
+            started = child.cpu_time.user
+            # Charging the overdraft afterwards also catches calls that end between two checks of the limits.
+            seconds = max(1.0, allowance.seconds(buckets))
+            result = self._ask(call, _limits(job, allowance)._replace(seconds=seconds))
+            allowance.charge(buckets, child.cpu_time.user - started)
+            if allowance.reserve < 0:
+                raise LimitExceededError(f"its gradients took over {TIME_TOLERANCE} times their counted CPU time")
+            return result
+
+        cancellation_check.get()()
+        return self._persist(attempt)
+
+    def close(self) -> None:
+        """Kill the child for good, which returns its memory. This also ends a call in another thread."""
+        with self._starting:  # or that call could start a child that nobody kills
+            self.is_closed = True
+            child = self._child
+        if child is not None:
+            child.kill()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _read_samples(self, indices: Indices) -> Samples:
+        return self.read(partial(sandboxed.read_samples, indices), len(indices))
+
+    def _persist(self, attempt: Callable[[_Job, Allowance], T]) -> T:
+        """Repeat an attempt in new children, until it succeeds or the job is to blame."""
+        crashes = 0
+        with self._turn:
+            job = self._job
+            assert job is not None, "the job must be opened first"
+            while True:
+                try:
+                    self._allowance = self._allowance or self._load(job)
+                    return attempt(job, self._allowance)
+                except LimitExceededError as error:
+                    self._kill()
+                    if job.has_overrun:
+                        self._rule_out_machine()
+                        raise RunawayJobError(f"the job costs far more than it states: {error.what}") from error
+                    # The cause may be a driver, threads that wait for each other, or a CPU that has slowed down.
+                    # One thread in a new child, which measures the CPU again, rules these out.
+                    job.has_overrun = job.is_on_fallback = True
+                    _log.warning("the job exceeded its limits (%s); continuing on one CPU thread", error.what)
+                except CouldNotCheckError as error:
+                    crashes += 1
+                    if crashes == MAX_CRASHES:
+                        self._rule_out_machine()
+                        raise RunawayJobError(f"the job crashed {crashes} sandboxes in a row: {error.what}") from error
+                    job.is_on_fallback |= crashes == MAX_CRASHES - 1  # in case it is the driver that crashes
+                    _log.warning("replacing the job's sandbox, because %s", error.what)
+
+    def _rule_out_machine(self) -> None:
+        """Raise CouldNotCheckError if a child fails even without the job.
+
+        Dropping a job is final, but no child survives while the system shuts down or Hydra is being upgraded.
+        """
+        try:
+            self._check_machine()
+        except CouldNotCheckError as error:
+            what = f"this machine cannot run a sandbox: {error.what}"
+            raise CouldNotCheckError(what, remedy="free memory, or restart Hydra") from error
+        finally:
+            self._kill()
+
+    def _load(self, job: _Job) -> Allowance:
+        worker = replace(job.worker, device=CPU, threads=1) if job.is_on_fallback else job.worker
+        self._confine_for(worker.device)
+        speed = self._check_machine()
+        summary = self._ask(partial(sandboxed.open_job, job.spec), _limits(job))
+
+        # A child that was killed because the owner needs the memory ends here, and is not held against the job.
+        memory_limit = worker.memory_limit and worker.memory_limit - self._running_child().memory()
+        profiler.check_memory(job.spec, memory_limit, job.vectors, summary.working_bytes)
+        job.vectors = 0
+
+        allowance = Allowance(job.spec, summary, worker, speed, extra_seconds=self._extra_seconds)
+        limits = _limits(job, allowance)
+        if worker.device != CPU:
+            limits = limits._replace(seconds=limits.seconds + COMPILE_SECONDS)
+        self._ask(partial(sandboxed.load_weights, worker.device, worker.threads, worker.cpu_limit), limits)
+        return allowance
+
+    def _confine_for(self, device: str) -> None:
+        if self._reach is not Reach.of(device):
+            self._kill()
+            self._reach = Reach.of(device)
+
+    def _serve(self, query: bytes) -> bytes:
+        assert self._job is not None, "a child asks for nothing before it opens the job"
+        return self._job.blocks.serve(query)
+
+    def _check_machine(self) -> float:
+        return self._ask(partial(sandboxed.check_machine), CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES, Clock.CPU))
+
+    def _ask(self, call: partial[T], limits: CallLimits) -> T:
+        child = self._running_child()
+        started = child.cpu_time.total
+        try:
+            outcome = child.ask(call, limits)
+        except CouldNotCheckError:
+            self._kill()
+            if self.is_closed:
+                raise CancelledError from None
+            raise
+        if self._allowance is not None:
+            self.cpu_seconds += child.cpu_time.total - started
+        if isinstance(outcome, wire.Raised):
+            raise outcome.error()
+        return outcome
+
+    def _running_child(self) -> Child:
+        with self._starting:
+            if self.is_closed:
+                raise CancelledError
+            if self._child is None:
+                grant = Grant(self._reach, serve=self._serve, kernels=compile_kernels)
+                self._child = Child.start(grant, sandboxed.__name__)
+            return self._child
+
+    def _kill(self) -> None:
+        if self._child is not None:
+            self._child.kill()
+        self._child = self._allowance = None
+
+
+def _limits(job: _Job, allowance: Allowance | None = None, samples: int = 0) -> CallLimits:
+    """Return the limits for reading. With an `allowance`, the child holds the model too."""
+    limits = reading_limits(job.spec, job.input_bytes, samples)
+    if allowance is None:
+        return limits  # the owner's limit may be too low for any job, which `check_memory` will say
+    memory = limits.memory + allowance.memory
+    if job.worker.memory_limit is not None:
+        # The dataset's cache is not counted, and must not make an honest job that barely fits look like a runaway.
+        memory = min(memory, job.worker.memory_limit + CACHE_BYTES)
+    return limits._replace(memory=memory)
+
+
+@dataclass(frozen=True, slots=True)
+class _SandboxedProgram(ProgramLayout):
+    operations: Mapping[int, int]
+    sandbox: JobSandbox
+
+    def read_parameters(self) -> Vector:
+        return self.sandbox.read(partial(sandboxed.read_parameters))
+
+    def gradient_operations(self, bucket: int) -> int:
+        return self.operations[bucket]
+
+
+class _SandboxedModel(Model):
+    program: _SandboxedProgram
+
+    @property
+    def device(self) -> str:
+        return self.program.sandbox.read(partial(sandboxed.current_device))
+
+    def gradient(self, samples: Samples) -> Gradient:
+        buckets = [bucket.length for bucket in self.program.buckets_of(samples)]
+        return self.program.sandbox.compute(partial(sandboxed.gradient, self.parameters, samples), buckets)
+
+    def micro_gradient(self, batch: MicroBatch) -> Gradient:
+        return self.program.sandbox.compute(partial(sandboxed.micro_gradient, self.parameters, batch), [batch.bucket])
+
+    def cpu_seconds(self) -> float:
+        return super().cpu_seconds() + self.program.sandbox.cpu_seconds / self.threads

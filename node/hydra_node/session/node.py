@@ -1,0 +1,217 @@
+"""A wallet's node: its data directory, and the ways in which a process takes part in the peer-to-peer network.
+
+`balance` and `job list` rarely need a peer, so the peer-to-peer stack is imported only when one starts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.wallet.keystore import WalletNotFoundError
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.daemon.election import Candidate
+from hydra_node.events import Listener, Serving
+from hydra_node.p2p.errors import InvalidAddressError
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.session.registry import Rank, Registration, register
+from hydra_node.session.session import Session
+from hydra_node.system import filesystem, terminal
+
+if TYPE_CHECKING:
+    from hydra_node.daemon.duties import Duties
+    from hydra_node.ipfs.blockstore.store import BlockStore
+    from hydra_node.p2p.host import Host
+    from hydra_node.p2p.node.peer import PeerOptions
+
+DEVNET_GRACE_SECONDS = 30.0
+
+
+@dataclass(frozen=True)
+class Node:
+    """The node of a session's wallet. A method that is given a chain `client` also discovers peers on chain."""
+
+    session: Session
+
+    @property
+    def folder(self) -> Path:
+        """The data directory, which holds blocks, the peer key, secrets and journals."""
+        config = self.session.config
+        folder = config.data_dir or config.home / "nodes" / self.session.wallet_name
+        # A link's network can mimic another's jobs. With a common directory, it could have the peer key sign a step
+        # that is slashed in the other, or obtain the other's sealed ballots and data keys.
+        network = self.session.joined_network
+        if network is None or folder.name == network:  # child processes are given the full path
+            return folder
+        return folder / network
+
+    @property
+    def status_command(self) -> str:
+        """The command that shows the node in this data directory."""
+        folder = ["--data-dir", str(self.folder)] if self.session.config.data_dir else []
+        return terminal.shell_command(["hydra-node", "node", "status", "--wallet", self.session.wallet_name, *folder])
+
+    def block_store(self) -> BlockStore:
+        from hydra_node.ipfs.blockstore.store import BlockStore
+
+        return BlockStore(self.folder / "store")
+
+    def secrets(self) -> SecretStore:
+        return SecretStore(self.folder / "secrets")
+
+    @contextlib.asynccontextmanager
+    async def ephemeral(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
+        """Run a peer with temporary storage, to fetch documents."""
+        with filesystem.scratch_folder("hydra-") as folder:
+            async with self._with(data_dir=folder, listen="").guest(client) as host:
+                yield host
+
+    @contextlib.asynccontextmanager
+    async def guest(self, client: ChainClient | None = None) -> AsyncIterator[Host]:
+        """Run a temporary peer that fetches into the node's block store, whether or not the node is running."""
+        from hydra_node.p2p.node.peer import PeerOptions
+
+        filesystem.private_directory(self.folder)
+        listen = self.session.config.listen
+        any_port = listen and f"{listen.rpartition(':')[0]}:0"
+        temporary = self._with(data_dir=self.folder, listen=any_port, announce="")
+        async with temporary._peer(client, PeerOptions(relay_limit=0, client_mode=True), guest=True) as host:
+            yield host
+
+    @contextlib.asynccontextmanager
+    async def shared(self, client: ChainClient, *jobs: int) -> AsyncIterator[Host]:
+        """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
+        with self._register(Rank.COMMAND, client) as me:
+            me.update(attending=jobs)
+            async with Candidate(self.folder, me, partial(self.running, client)).standing(), self.guest(client) as host:
+                yield host
+
+    @contextlib.asynccontextmanager
+    async def exclusive(
+        self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False
+    ) -> AsyncIterator[tuple[Host, Registration]]:
+        """Take the node over for a role that needs its peer key. Raises DirectoryBusyError if another one has it.
+
+        Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`.
+        """
+        with self._register(Rank.EXCLUSIVE, client) as me:
+            candidate = Candidate(self.folder, me, partial(self.running, client, options, keys=keys))
+            async with candidate.standing():
+                assert candidate.host is not None
+                yield candidate.host, me
+
+    @contextlib.asynccontextmanager
+    async def running(
+        self,
+        client: ChainClient | None,
+        options: PeerOptions | None = None,
+        *,
+        keys: bool = True,
+        on_poll: Callable[[Duties], None] = lambda _: None,
+    ) -> AsyncIterator[Host]:
+        """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data.
+
+        Without `options`, it relays for nobody, since it probably runs in a home.
+        """
+        from hydra_node.daemon.duties import Duties
+        from hydra_node.p2p.node.peer import PeerOptions
+        from hydra_node.protocol.campaigns.keys import KeyExchange
+
+        tasks = TaskOwner()
+        async with self._peer(client, options or PeerOptions(relay_limit=0)) as host:
+            try:
+                if client is not None:
+                    if keys:
+                        tasks.start(KeyExchange(host, client).follow_revocations())
+                    with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
+                        account = client.address if client.sender else self.session.address
+                        tasks.start(Duties(host, client, account, self.session.config).run(on_poll))
+                yield host
+            finally:
+                await tasks.close()
+
+    async def serve(
+        self, client: ChainClient | None, options: PeerOptions, report: Listener, *, until_idle: bool
+    ) -> None:
+        """Run the node whenever no trainer or validator does, for ever or `until_idle`."""
+        finished = asyncio.Event()
+
+        def on_poll(duties: Duties) -> None:
+            if until_idle and client and is_finished(duties, client, self.session.config.rpc):
+                finished.set()
+
+        @contextlib.asynccontextmanager
+        async def run_node() -> AsyncIterator[Host]:
+            async with self.running(client, options, on_poll=on_poll) as host:
+                report(Serving(f"serving at {host.address}", str(host.address), str(self.folder)))
+                yield host
+
+        with self._register(Rank.SERVICE, client) as me:
+            me.update(until_idle=until_idle)
+            async with Candidate(self.folder, me, run_node).standing():
+                await finished.wait()
+
+    def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
+        if client is None:
+            return register(self.folder, rank)
+        network = f"{client.deployment.chain_id}:{client.escrow.address}"
+        if client.sender is None:
+            return register(self.folder, rank, network=network)
+        return register(self.folder, rank, unlocked=True, network=network, account=client.address)
+
+    def _with(self, **settings: Any) -> Node:
+        return Node(replace(self.session, config=replace(self.session.config, **settings)))
+
+    @contextlib.asynccontextmanager
+    async def _peer(
+        self, client: ChainClient | None, options: PeerOptions, *, guest: bool = False
+    ) -> AsyncIterator[Host]:
+        """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
+        from hydra_node.p2p.host import Host, default_listen_address, parse_listen
+        from hydra_node.protocol.jobs import rendezvous
+
+        peers = self.session.bootstrap()
+        config = self.session.config
+        listen = config.listen
+        if config.announce:
+            if not listen or parse_listen(listen)[1] == 0:
+                raise InvalidAddressError(
+                    f"cannot announce {config.announce} without a fixed port", remedy="pass --listen 0.0.0.0:4001"
+                )
+            options = replace(options, advertise=parse_listen(f"{config.announce}:0")[0])
+        if client is not None and not listen and not peers:
+            announced = await asyncio.to_thread(rendezvous.announced_peers, client)
+            if announced:
+                listen = default_listen_address(address.host for address in announced)
+
+        starting = Host.start(
+            self.folder,
+            listen=listen,
+            bootstrap=peers,
+            guest=guest,
+            upload_limit=config.upload_limit and config.upload_limit * 1e6,
+            options=options,
+            ipfs_api=config.ipfs_api,
+        )
+        async with starting as host, contextlib.AsyncExitStack() as stack:
+            if client is not None:
+                if config.announce:
+                    await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
+                await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
+            yield host
+
+
+def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
+    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
+    loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
+    stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
+    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)

@@ -1,0 +1,272 @@
+"""What a client shares with its handles: the wallet, the chain, and the way to its user."""
+
+import hashlib
+import logging
+import math
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import TypeVar
+
+from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.amounts import parse_max_fee
+from hydra_node.chain.contracts.client import ChainClient, connect
+from hydra_node.chain.contracts.verification import verify_contracts
+from hydra_node.chain.rpc import hosted
+from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet, WalletEntry, WalletNotFoundError, WalletStore
+from hydra_node.chain.wallet.password import Password, read_password
+from hydra_node.devnet import network_file
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Note
+from hydra_node.session.config import Config
+from hydra_node.session.operation import Operation, Work
+from hydra_node.system import filesystem
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+DEFAULT_WALLET = "me"
+STOPPING_PATIENCE_SECONDS = 3.0
+
+
+class NoNetworkError(HydraError):
+    """No network is configured and no devnet is running."""
+
+
+@dataclass(eq=False)
+class Session:
+    """One configuration in use. The wallet is unlocked, and the chain is contacted, when they are first needed.
+
+    Attributes:
+        report: Receives every event.
+        agrees: Answers a question before tokens are spent or something irreversible is done.
+    """
+
+    config: Config
+    report: Listener
+    agrees: Callable[[str], bool]
+    given_password: Password | None = field(default=None, repr=False)
+
+    def note(self, text: str) -> None:
+        self.report(Note(text))
+
+    def confirm(self, question: str) -> None:
+        """Raise HydraError unless the user agrees. A reply such as "no" is true in Python, so only True counts."""
+        if self.agrees(question) is not True:
+            raise HydraError(f"not confirmed: {question}", expected="confirm to return True")
+
+    # The wallet
+
+    @property
+    def keystore(self) -> Path:
+        return self.config.keystore or self.config.home / "keystore"
+
+    @property
+    def wallets(self) -> WalletStore:
+        return WalletStore(self.keystore)
+
+    @cached_property
+    def wallet_name(self) -> str:
+        """The configured wallet's name, or that of the only one. Creating a second one later does not change it."""
+        if self.config.wallet:
+            return self.config.wallet
+        found = list(self.keystore.glob("*.json"))
+        return found[0].stem if len(found) == 1 else DEFAULT_WALLET
+
+    @property
+    def wallet_file(self) -> WalletEntry:
+        """The wallet's keystore file. Raises WalletNotFoundError, InvalidWalletError."""
+        try:
+            return self.wallets.require(self.wallet_name)
+        except WalletNotFoundError as error:
+            others = self.wallets.list()
+            if not others:
+                raise
+            name = others[0].name
+            remedy = f"pass --wallet {name}, or set a default: hydra-node config set wallet {name}; or {error.remedy}"
+            raise WalletNotFoundError(error.what, expected=error.expected, remedy=remedy) from None
+
+    @property
+    def address(self) -> str:
+        """The wallet's address on this network. Only its first use on a hosted network needs the password."""
+        return self.known_address(self.wallet_file) or self.record_address(self.unlock())
+
+    def known_address(self, wallet: WalletEntry) -> str | None:
+        """Return a wallet's address on this network, or None if that is hosted and the wallet was never used there."""
+        if self.host_key is None:
+            return wallet.address
+        try:
+            return filesystem.read_shared(self._address_file(self.host_key, wallet.address)).decode()
+        except FileNotFoundError:
+            return None
+
+    def record_address(self, wallet: Wallet) -> str:
+        """Return an unlocked wallet's address on this network, and save it for commands that have no password."""
+        if self.host_key is None:
+            return wallet.address
+        address = wallet.for_host(self.host_key).address
+        file = self._address_file(self.host_key, wallet.address)
+        filesystem.private_directory(file.parent)
+        filesystem.write_private(file, address.encode())
+        return address
+
+    def _address_file(self, host_key: bytes, wallet_address: str) -> Path:
+        return self.accounts_folder / "addresses" / f"{hosted.label_of(host_key)}-{wallet_address}"
+
+    def wallet_names(self, keystores: Sequence[Path] = ()) -> dict[str, str]:
+        """Return the names of the wallets in `keystores`, by default the session's, by address on this network."""
+        wallets = [each for folder in keystores or [self.keystore] for each in WalletStore(folder).list()]
+        return {address: each.name for each in wallets if (address := self.known_address(each))}
+
+    def address_of(self, account: str) -> str:
+        """Resolve an address or wallet name. Raises HydraError, WalletNotFoundError, InvalidWalletError."""
+        if account.startswith("0x"):
+            return parse_address(account)
+        try:
+            address = self.known_address(self.wallets.require(account))
+        except WalletNotFoundError as error:
+            raise WalletNotFoundError(
+                error.what, expected="a local wallet's name or an address that starts with 0x", remedy=error.remedy
+            ) from None
+        if address is None:
+            raise HydraError(
+                f"the wallet {account!r} has not been used on this network, so its address here is unknown",
+                remedy=f"unlock it once: hydra-node balance --wallet {account}",
+            )
+        return address
+
+    def password(self, *, is_new: bool = False) -> Password:
+        """Return the wallet's password, which is read once. A prompt asks twice if it `is_new`."""
+        if self.given_password is None:
+            prompt = "New wallet password: " if is_new else "Wallet password: "
+            self.given_password = read_password(self.config.password_file, prompt=prompt, confirm=is_new)
+        return self.given_password
+
+    def unlock(self) -> Wallet:
+        """Load and unlock the wallet. Raises WalletNotFoundError, HydraError, WrongPasswordError."""
+        name = self.wallet_file.name  # report a missing wallet before asking for its password
+        wallet = self.wallets.load(name, self.password())
+        self.record_address(wallet)
+        return wallet
+
+    # The network
+
+    @property
+    def host_key(self) -> bytes | None:
+        """The public key of the network's host, or None if the user has chosen the endpoint."""
+        return hosted.key_in(self.config.rpc)
+
+    @property
+    def networks_folder(self) -> Path:
+        """The directory of the deployment files that came from links."""
+        return self.config.home / "networks"
+
+    @property
+    def joined_network(self) -> str | None:
+        """A name for files that no other link can claim, or None if the network is not from a link."""
+        if self.host_key is not None:
+            return hosted.label_of(self.host_key)
+        file = self.config.deployment
+        if file is not None and file.parent.resolve() == self.networks_folder.resolve():
+            return f"network-{file.stem}"
+        return None
+
+    @property
+    def devnet_folder(self) -> Path:
+        return self.config.home / "devnet"
+
+    @property
+    def accounts_folder(self) -> Path:
+        """The directory of the transaction outboxes and event stores."""
+        return self.config.home / "accounts"
+
+    @property
+    def max_fee(self) -> int:
+        """The most wei that one transaction may cost. Raises InvalidAmountError."""
+        return parse_max_fee(self.config.max_fee) if self.config.max_fee else DEFAULT_MAX_FEE
+
+    @property
+    def has_network(self) -> bool:
+        return bool(self.config.rpc or network_file.read(self.devnet_folder))
+
+    def endpoint(self) -> str:
+        """Return the configured RPC URL, or else the devnet's. Raises NoNetworkError."""
+        devnet = network_file.read(self.devnet_folder)
+        url = self.config.rpc or (devnet.rpc if devnet else "")
+        if not url:
+            raise NoNetworkError(
+                "no RPC endpoint configured",
+                remedy="to join a network: hydra-node join LINK; to start a local one: hydra-node devnet up",
+            )
+        return url
+
+    def bootstrap(self) -> list[str]:
+        """Return the configured bootstrap peers, or else the devnet's."""
+        devnet = network_file.read(self.devnet_folder)
+        return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
+
+    def reconfigure(self, config: Config) -> None:
+        """Use another network from now on, and forget the connections to the former."""
+        self.config = config
+        for connection in ("signer", "reader"):
+            vars(self).pop(connection, None)
+
+    @cached_property
+    def signer(self) -> ChainClient:
+        """A connection that signs with the wallet."""
+        return self.connect(signing=True)
+
+    @cached_property
+    def reader(self) -> ChainClient:
+        """A connection that needs no wallet."""
+        return self.signer if "signer" in vars(self) else self.connect(signing=False)
+
+    def connect(self, *, signing: bool, daemon: bool = False) -> ChainClient:
+        """Open a new connection and verify the deployment. That of a `daemon` outlasts any outage; see `start`."""
+        url = self.endpoint()
+        file = self.config.deployment or self.devnet_folder / "deployment.json"
+        wallet = self.unlock() if signing else None
+        patience = math.inf if daemon else None
+        chain = connect(url, file, wallet, self.accounts_folder, max_fee=self.max_fee, patience=patience)
+        chain.drand_relays = self.config.drand
+        if chain.sender is not None:
+            if self.config.deployment is not None:
+                self._verify_once(chain)
+            _warn_unreported(chain.sender)
+        return chain
+
+    def _verify_once(self, chain: ChainClient) -> None:
+        """Verify the deployment file, which could name a thief's contract as the one to approve tokens for."""
+        # The result holds for good, since controllers never change, but only for the endpoint that vouched for it.
+        subject = hashlib.sha256(self.endpoint().encode() + chain.deployment.to_json()).hexdigest()
+        verified = self.accounts_folder / "verified" / subject
+        if not verified.exists():
+            verify_contracts(chain.rpc, chain.deployment)
+            filesystem.private_directory(verified.parent)
+            verified.touch()
+
+    # Asynchronous work
+
+    def start(self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
+        """Start work in the background. Once it stops, the connection of a `daemon` no longer waits out an outage."""
+
+        def lose_patience() -> None:
+            if daemon is not None:
+                daemon.rpc.outages.patience = STOPPING_PATIENCE_SECONDS
+
+        return Operation.start(work, self.report, lose_patience)
+
+    def run(self, work: Work[T]) -> T:
+        """Do asynchronous work, and return its result."""
+        return self.start(work).wait()
+
+
+def _warn_unreported(sender: Sender) -> None:
+    """Warn about transactions of interrupted commands, so that a user who retries knows their outcome."""
+    sender.tracker.refresh_all()
+    for entry in sender.recently_interrupted():
+        outcome = f"{entry.state} (number {entry.number} in hydra-node tx list); rerunning the same command resumes it"
+        log.warning("%s was sent by an interrupted command and is now %s", entry.call.title, outcome)

@@ -1,0 +1,189 @@
+"""The relayer's budget, refusals and commitments on a chain."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.bindings.events import Committed, Revealed
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.datasets.items import Item
+from hydra_node.gateway.data.budget import DAY_SECONDS, Cost, RelayRefusedError
+from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
+from hydra_node.gateway.service import GatewayOptions
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.capacity import LEAST_ROOM
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS
+from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
+from hydra_node.roles.sponsor.funding import Sponsor
+from tests.support.browser import sponsored
+from tests.support.chain.committee import form_committee, skip_time
+from tests.support.validator.campaigns import commit_for
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
+
+pytestmark = pytest.mark.slow
+AMPLE = Cost(1000 * HYDRA, 10**19, 2**30)
+
+
+@dataclass
+class Scene:
+    world: World
+    host: Host
+    client: ChainClient
+    campaign: int
+
+    def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> UnsignedUpload:
+        found = [Item(bytes([data or number, index] * 32), 0) for index in range(12)]
+        return relayer.draft(self.campaign, found, "CC0-1.0", account=phone(number).address, payout=payout, subnet="a")
+
+    async def opened(self, relayer: Relayer) -> None:
+        await eventually(relayer.open_campaigns, "the policy")
+
+    async def reach(self, relayer: Relayer, stage: str) -> None:
+        await eventually(
+            lambda: {relayer.status(each)["stage"] for each in relayer.submissions.values()} == {stage}, stage, 60
+        )
+
+
+def phone(number: int) -> Wallet:
+    return Wallet.from_key(bytes([number]) * 32)
+
+
+def accept(relayer: Relayer, draft: UnsignedUpload, signer: int) -> None:
+    relayer.accept(draft, phone(signer).sign_typed_data(draft.authorization), b"")
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+@pytest.fixture
+async def scene(world: World) -> AsyncIterator[Scene]:
+    world.fund("sponsor", "gateway")
+    async with sponsored(world) as (host, campaign):
+        form_committee(world.client("sponsor"), campaign)
+        yield Scene(world, host, world.client("gateway"), campaign)
+
+
+async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scene) -> None:
+    client, budget = scene.client, AMPLE._replace(tokens=40 * HYDRA)
+    before = client.token.balance_of(client.address)
+    async with Relayer(scene.host, client, budget).running() as relayer:
+        await scene.opened(relayer)
+        drafts = [await asyncio.to_thread(scene.draft, relayer, number) for number in range(1, 13)]
+        requests = [asyncio.to_thread(accept, relayer, each, number) for number, each in enumerate(drafts, 1)]
+        refusals = [each for each in await asyncio.gather(*requests, return_exceptions=True) if each]
+        assert 0 < len(refusals) < 10 and all("token budget" in str(each) for each in refusals)
+        await scene.reach(relayer, "committed")
+    spent = before - client.token.balance_of(client.address)
+    assert 0 < spent <= budget.tokens // 4
+    async with Relayer(scene.host, client, budget._replace(tokens=4 * spent)).running() as relayer:
+        await scene.opened(relayer)
+        with pytest.raises(RelayRefusedError, match="token budget"):
+            await asyncio.to_thread(scene.draft, relayer, 20)
+        skip_time(client, WINDOW)
+        await scene.reach(relayer, "revealed")
+        with pytest.raises(RelayRefusedError, match="not accepting"):
+            await asyncio.to_thread(scene.draft, relayer, 20)
+
+        # Without a result, the data is deleted a day after the campaign's end.
+        cids = {Cid.parse(each.cid) for each in relayer.submissions.values()}
+        assert cids <= scene.host.store.pins()
+        skip_time(client, 365 * DAY_SECONDS)
+        await asyncio.to_thread(lifecycle.advance, client, scene.campaign)
+        await scene.reach(relayer, "unscored")
+        skip_time(client, 2 * DAY_SECONDS)
+        await eventually(lambda: not relayer.submissions, "the deletion", 60)
+        assert not any(map(scene.host.store.has, cids))
+
+
+async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
+    balance = scene.client.token.balance_of(scene.client.address)
+    async with Relayer(scene.host, scene.client, AMPLE, owed=lambda: balance).running() as relayer:
+        await scene.opened(relayer)
+        with pytest.raises(RelayRefusedError, match="short of tokens"):
+            await asyncio.to_thread(scene.draft, relayer, 1)
+
+
+@pytest.mark.smoke
+async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
+    async with Relayer(scene.host, scene.client, AMPLE, [scene.campaign + 1]).running() as relayer:
+        with pytest.raises(RelayRefusedError, match="not accepting"):
+            scene.draft(relayer, 1)
+    async with Relayer(scene.host, scene.client, AMPLE._replace(gas=1)).running() as relayer:
+        await scene.opened(relayer)
+        with pytest.raises(RelayRefusedError, match="gas budget"):
+            scene.draft(relayer, 1)
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+        first, second, pins = scene.draft(relayer, 1), scene.draft(relayer, 1, data=2), scene.host.store.pins()
+        with pytest.raises(RelayRefusedError, match="signature is not"):
+            accept(relayer, first, signer=2)
+        with pytest.raises(RelayRefusedError, match="permit"):
+            accept(relayer, scene.draft(relayer, 1, payout=phone(2).address), signer=1)
+        assert scene.host.store.pins() == pins
+    await asyncio.to_thread(accept, relayer, first, 1)
+    with pytest.raises(RelayRefusedError, match="still being sent"):
+        accept(relayer, second, signer=1)
+    with pytest.raises(RelayRefusedError, match="already been submitted"):
+        scene.draft(relayer, 2, data=1)
+
+    stored = relayer.submissions[first.submission.id]
+    commit_for(scene.world.client("sponsor"), scene.campaign, stored.account, stored.lot, stored.signature)
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        with pytest.raises(RelayRefusedError, match="out of date"):
+            accept(relayer, second, signer=1)
+        skip_time(scene.client, WINDOW)
+        await scene.reach(relayer, "revealed")
+
+
+async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scene) -> None:
+    attacker = scene.world.client("sponsor")
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+    found = [Item(bytes([1, index] * 32), 0) for index in range(12)]
+    draft = relayer.draft(scene.campaign, found, "CC0-1.0", account=attacker.address, payout="", subnet="a")
+    assert attacker.sender is not None
+    signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
+    await asyncio.to_thread(relayer.accept, draft, signature, b"")
+    with actions.ensure_allowance(attacker, attacker.submissions.address, 50 * HYDRA):
+        decoy = attacker.submissions.commit(scene.campaign, draft.submission.lot, 10 * HYDRA).event(Committed)
+    own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.lot, signature)
+    attacker.submissions.revoke(decoy.submission_id)
+    skip_time(attacker, WINDOW)
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.reach(relayer, "revealed")
+    assert scene.client.history.find(Revealed, submission_id=own)
+
+
+async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it(scene: Scene) -> None:
+    """The fees are highest for the fewest items wanted, in the least room. The lots have the advised size."""
+    wanted = MIN_DEFAULT_ITEMS
+    fee = FEE_ITEMS * (OFFER.reward - OFFER.validator_fee) // wanted
+    terms = replace(TERMS, bond=2 * HYDRA, max_total_items=LEAST_ROOM * wanted, stranger_fee=fee)
+    sponsor = Sponsor(scene.host, scene.world.client("sponsor"), quiet)
+    campaign = await sponsor.open_campaign(await fetch_policy(scene.client, scene.host, scene.campaign), OFFER, terms)
+    form_committee(sponsor.client, campaign)
+    budget = AMPLE._replace(tokens=int(GatewayOptions().relay_budget) * HYDRA)
+
+    def submit(number: int, count: int) -> None:
+        found = [Item(bytes([number, index] * 32), 0) for index in range(count)]
+        sender = {"account": phone(number).address, "payout": "", "subnet": str(number)}
+        accept(relayer, relayer.draft(campaign, found, "CC0-1.0", **sender), number)
+
+    async with Relayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
+        await scene.opened(relayer)
+        for number in range(1, 6):
+            await asyncio.to_thread(submit, number, 20)
+        await scene.reach(relayer, "committed")
+        with pytest.raises(RelayRefusedError, match="no more fees"):
+            await asyncio.to_thread(submit, 6, 60)

@@ -1,0 +1,82 @@
+"""What a background node does for its wallet, and when it exits."""
+
+import time
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import AsyncMock, MagicMock
+
+import pytest
+
+from hydra_node import Config
+from hydra_node.chain.bindings.events import JobOpened
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.tx.outbox import TxState
+from hydra_node.daemon import duties as module
+from hydra_node.daemon.duties import Duties
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
+from hydra_node.session.node import DEVNET_GRACE_SECONDS, is_finished
+from hydra_node.session.registry import Rank, register
+from tests.support.events import make_event
+from tests.unit.client.test_sharing import eventually
+
+
+@pytest.fixture
+def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
+    """A devnet on which the wallet has sponsored campaign 7, which has ended."""
+    monkeypatch.setattr(module, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(module, "chain_name", lambda _rpc: "devnet")
+    monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
+    client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
+    client.history.find = lambda kind, **_: [make_event(kind, job_id=7)] if kind == JobOpened else []
+    return client
+
+
+@pytest.mark.parametrize("outcomes", [[StorageError("no provider"), "dataset"], [CampaignFailedError("no data")]])
+async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
+    client: MagicMock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcomes: list[Any]
+) -> None:
+    monkeypatch.setattr(Sponsor, "build_dataset", build := AsyncMock(side_effect=outcomes))
+
+    async def run_until_idle() -> None:
+        duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
+        tasks.start(duties.run())
+        await eventually(lambda: is_finished(duties, client, ""))
+        await tasks.close()
+
+    for _ in range(2):
+        await run_until_idle()
+    assert [call.args for call in build.await_args_list] == [(7, Config(home=tmp_path))] * len(outcomes)
+
+
+async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:
+    client.history.find = lambda *_, **__: []
+    duties = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
+    with register(tmp_path, Rank.COMMAND):
+        await duties._poll()
+        assert not duties.idle
+    for state in (TxState.SENT, TxState.MINED):
+        client.sender.outbox.unsettled.return_value = [SimpleNamespace(state=state)]
+        await duties._poll()
+        assert duties.idle == (state is TxState.MINED)
+
+
+async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: MagicMock, tmp_path: Path) -> None:
+    client.history.refresh.side_effect = RpcUnavailableError("down")
+    duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
+    tasks.start(duties.run())
+    await eventually(lambda: duties.delayed_at)
+    assert not is_finished(duties, client, "")
+    duties.delayed_at = time.monotonic() - DEVNET_GRACE_SECONDS - 1
+    failures = client.history.refresh.call_count
+    await eventually(lambda: client.history.refresh.call_count > failures + 1)
+    assert is_finished(duties, client, "") and is_finished(duties, client, "http://127.0.0.1:8545")
+    assert not is_finished(duties, client, "http://192.168.1.5:8545")
+    assert not is_finished(duties, MagicMock(deployment=SimpleNamespace(chain_id=1)), "http://127.0.0.1:8545")
+    client.history.find, client.history.refresh.side_effect = lambda *_, **__: [], None
+    await eventually(lambda: not duties.delayed_at)
+    await tasks.close()

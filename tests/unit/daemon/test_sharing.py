@@ -1,0 +1,131 @@
+"""Processes that share one data directory."""
+
+import asyncio
+import contextlib
+import os
+import stat
+from collections.abc import AsyncIterator, Callable
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from hydra_node.daemon.election import Candidate
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.blockstore import tags
+from hydra_node.ipfs.errors import StorageError
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.p2p.errors import DirectoryBusyError
+from hydra_node.p2p.host import API_FILE, Host
+from hydra_node.runner import disk
+from hydra_node.session.registry import Rank, processes, register, request_stop
+from tests.support.systems import WINDOWS
+
+
+@pytest.fixture(autouse=True)
+def fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_node.daemon.election.POLL_SECONDS", 0.02)
+
+
+@contextlib.asynccontextmanager
+async def process(folder: Path, rank: Rank) -> AsyncIterator[Candidate]:
+    with register(folder, rank) as me:
+        candidate = Candidate(folder, me, partial(Host.start, folder))
+        async with candidate.standing():
+            yield candidate
+
+
+async def eventually(condition: Callable[[], object]) -> None:
+    for _ in range(1000):
+        if condition():
+            return
+        await asyncio.sleep(0.02)
+    raise AssertionError("the condition never held")
+
+
+async def test_trainer_takes_the_node_over_and_gives_it_back(tmp_path: Path) -> None:
+    async with process(tmp_path, Rank.COMMAND) as first, process(tmp_path, Rank.COMMAND) as second:
+        assert first.host is not None and second.host is None
+        peer = first.host.peer_id
+        async with process(tmp_path, Rank.EXCLUSIVE) as trainer:
+            assert trainer.host is not None and trainer.host.peer_id == peer
+            with pytest.raises(DirectoryBusyError, match="node status"):
+                async with process(tmp_path, Rank.EXCLUSIVE):
+                    pass
+        await eventually(lambda: first.host or second.host)
+    assert list((tmp_path / "control").iterdir()) == []
+
+
+async def test_stop_request_cancels_the_command(tmp_path: Path) -> None:
+    async def command() -> None:
+        async with process(tmp_path, Rank.SERVICE):
+            request_stop(tmp_path)
+            await asyncio.Event().wait()
+
+    await asyncio.wait([running := asyncio.create_task(command())], timeout=20)
+    assert running.cancelled() and not processes(tmp_path)
+
+
+def test_entry_of_a_killed_process_is_removed(tmp_path: Path) -> None:
+    with register(tmp_path, Rank.EXCLUSIVE):
+        (file,) = tmp_path.glob("control/*.json")
+        record = file.read_bytes()
+    file.write_bytes(record)
+    assert not processes(tmp_path) and not file.exists()
+
+
+@pytest.mark.skipif(os.name == "nt", reason="POSIX permissions")
+async def test_other_users_cannot_control_the_node(tmp_path: Path) -> None:
+    async with process(tmp_path, Rank.SERVICE) as node:
+        assert node.host is not None
+        for path in (tmp_path / "control", tmp_path / API_FILE):
+            assert stat.S_IMODE(path.stat().st_mode) & 0o077 == 0 or WINDOWS
+        address = node.host.ipfs.api
+        for api in (address, node.host.api.replace("@", "0@")):
+            with IpfsClient(api) as stranger, pytest.raises(StorageError, match="403"):
+                await asyncio.to_thread(stranger.add, b"unwanted")
+        assert not node.host.store.pins()
+
+
+async def test_node_serves_what_a_guest_adds(tmp_path: Path) -> None:
+    async with Host.start(tmp_path / "a") as node, Host.start(tmp_path / "b", bootstrap=[str(node.address)]) as other:
+        async with Host.start(tmp_path / "a", guest=True) as guest:
+            cid = await asyncio.to_thread(guest.ipfs.add, b"content")
+        assert await asyncio.to_thread(other.ipfs.cat, cid) == b"content"
+
+
+async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        own, inputs = [await asyncio.to_thread(host.ipfs.add, bytes([n]) * 9000, pin=not n) for n in (0, 1)]
+        for cid in (own, inputs):
+            await asyncio.to_thread(host.ipfs.put_node, tags.node("training/7/dataset", cid))
+        (folder := tmp_path / "training" / "job-7" / "journal").mkdir(parents=True)
+        (folder / "vectors").write_bytes(bytes(30_000))
+        host.store.set_quota(50_000)
+        with pytest.raises(HydraError, match="data limit"):
+            disk.require_room(host.store, 30_000)
+        disk.discard_job(host.store, tmp_path / "training", 7)
+        disk.require_room(host.store, 40_000)
+        assert host.store.has(own) and not host.store.has(inputs)
+
+
+async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(disk, "GRACE_SECONDS", 0)
+    async with Host.start(tmp_path) as host:
+        inputs = {job: await asyncio.to_thread(host.ipfs.add, bytes([job]) * 9000, pin=False) for job in (1, 2)}
+        for job, cid in inputs.items():
+            await asyncio.to_thread(host.ipfs.put_node, tags.node(f"training/{job}/dataset", cid))
+        host.store.set_quota(20_000)
+        disk.unpin_inputs(host.store, lambda job: job == 2)
+        assert host.store.has(inputs[2]), "a retry would download it again"
+        disk.require_room(host.store, 9000)
+        assert [host.store.has(cid) for cid in inputs.values()] == [True, False]
+
+
+async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Path) -> None:
+    async with Host.start(tmp_path) as host:
+        downloading = await asyncio.to_thread(host.ipfs.add, bytes(9000), pin=False)
+        host.store.set_quota(15_000)
+        with pytest.raises(HydraError, match=r"GB free|MB of the disk"):
+            disk.require_room(host.store, 9000)
+        assert host.store.has(downloading)

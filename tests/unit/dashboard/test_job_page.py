@@ -1,0 +1,153 @@
+"""A job's page, from its events and documents."""
+
+import threading
+from collections import Counter
+from contextlib import closing
+from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from hydra_node.chain.bindings.events import (
+    Accused,
+    BondForfeited,
+    Certified,
+    JobUpdated,
+    Restarted,
+)
+from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.contracts.projection import Projection
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.rewards import NO_ROOT
+from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.dashboard import pages
+from hydra_node.dashboard.timeline import SegmentSummary
+from hydra_node.dashboard.training import _read_spec
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.protocol.curves import StepMetrics
+from hydra_node.protocol.jobs.head import Certification
+from hydra_node.web.cache import DocumentCache, Loaded
+from tests.support.events import make_event
+from tests.unit.dashboard import test_pages
+from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, snapshot
+
+
+def certified(step: int, at: int) -> Event:
+    certificate = Certificate(step, b"", b"", "")
+    return make_event(Certified, job_id=1, attempt=1, certificate=certificate, block=at, timestamp=at)
+
+
+def training_page(later: list[Event], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
+    """Return the page of a job of 1,000 steps that began at time 100, given its later events."""
+    seen = snapshot(
+        make_event(Restarted, job_id=1, number=1, step=0, attempt=Attempt([ADA, BOB], [], 0)),
+        *later,
+        make_event(JobUpdated, job_id=1, job=test_pages.job()),
+        now=now,
+        load=lambda read, *args: Loaded() if read is _read_spec else load(read, *args),
+    )
+    seen.projection.jobs[1], seen.projection.trainings[1] = (
+        test_pages.job(Kind.TRAINING, work_end=5000, window=600),
+        replace(TRAINING, steps=1000),
+    )
+    seen.projection.rewards.clear()
+    if result:
+        seen.projection.rewards[1] = result
+    return pages.job_page(seen, 1)
+
+
+@pytest.mark.parametrize(("now", "end_at", "stalled_at"), [(310, 1100, None), (700, None, 300)])
+def test_time_left_follows_from_the_certificates(now: int, end_at: int | None, stalled_at: int | None) -> None:
+    progress = training_page([certified(100, 200), certified(200, 300)], now)["progress"]
+    assert progress == {"steps": 1000, "certified": 200, "end_at": end_at, "stalled_at": stalled_at}
+
+
+def test_restarts_and_accusations_are_listed() -> None:
+    later = [
+        certified(100, 200),
+        *(make_event(Accused, job_id=1, number=number, accuser=BOB, block=210) for number in range(2)),
+        make_event(Restarted, job_id=1, number=2, step=100, attempt=Attempt([BOB], [ADA], 0), block=220),
+        make_event(BondForfeited, job_id=1, number=1, accuser=BOB, amount=25, block=230),
+    ]
+    page = training_page(later, 300)
+    assert [(mark["step"], mark["text"]) for mark in page["timeline"]["marks"]] == [
+        (100, "An accusation by 0xbbbb…bbbb awaits a final round"),
+        (100, "An accusation by 0xbbbb…bbbb was dismissed, and its bond burned"),
+        (100, "Validators restarted the training and expelled ada"),
+    ]
+    assert [mark["kind"] for mark in page["timeline"]["marks"]] == ["accused", "judged", "attempt"]
+
+
+def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
+    spec = make(
+        dataset="d",
+        program="p",
+        parameters=1,
+        first_gradient=UNKNOWN_DIGEST,
+        provenance={"title": "House prices"},
+        optimizer={"name": "sgd", "lr": 1},
+        global_batch=10,
+        steps=8,
+        seed=0,
+        local={"steps": 5},
+        audit_rate=1,
+    )
+    segment = SegmentSummary(4, [StepMetrics(3, 500_000)], [])
+    seen = snapshot(
+        certified(4, 200),
+        evaluation_of=lambda _: {"before": {"loss": 0.75}, "after": {"loss": float("nan")}},
+        load=lambda read, *_: Loaded(spec if read is _read_spec else segment),
+        projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
+    )
+    for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
+        assert page["title"] == "House prices"
+        assert (page["progress"]["certified"], page["progress"]["steps"]) == (20, 40)
+        assert page["curves"] == {"loss": [(20, 0.5)], "validation_loss": [(0, 0.75)], "validation_accuracy": []}
+        assert page["spent_wei"] == str(4 * 10 + 7)
+
+
+@pytest.mark.timeout(60)
+def test_unavailable_documents_do_not_starve_a_new_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hydra_node.web.cache.RETRY_DELAY", 0)
+    released, attempts = threading.Event(), Counter[int]()
+
+    def fail(_ipfs: object, number: int) -> None:
+        attempts[number] += 1
+        if attempts[number] > 1:
+            released.wait()
+        raise HydraError("no provider")
+
+    with closing(DocumentCache(SimpleNamespace())) as cache:
+        try:
+            while sum(bool(cache.load(fail, number).error) for number in range(100)) < 100:
+                pass
+            while not cache.load(bool).value:
+                pass
+        finally:
+            released.set()
+
+
+def test_a_long_job_causes_few_fetches() -> None:
+    fetched = []
+
+    def load(_read: object, certification: Certification) -> Loaded:
+        fetched.append(certification)
+        return Loaded(
+            SegmentSummary(certification.certificate.step, [StepMetrics(certification.first_step, 500_000)], [])
+        )
+
+    curves = training_page([certified(step, 200 + step) for step in range(1, 901)], 2000, load)["curves"]
+    assert len(fetched) <= 33 and curves["loss"][-1] == (900, 0.5)
+
+
+@pytest.mark.timeout(60)
+def test_a_final_result_alone_provides_the_curve_and_the_model() -> None:
+    document = {"leaves": [], "steps": 1000, "model": "bafy", "losses": [[1000, 250_000, 1]]}
+    result = replace(RESULT, root=NO_ROOT, total=0, penalties=[], evidence_cid=str(cid_of(b"")))
+    with closing(DocumentCache(SimpleNamespace(get_node=lambda *_, **__: document))) as cache:
+        while not (page := training_page([certified(1000, 150)], 200, cache.load, result))["model"]:
+            assert not page["audits"]["error"]
+    assert (page["curves"]["loss"], page["progress"]["certified"]) == ([(1000, 0.25)], 1000)

@@ -1,0 +1,115 @@
+"""Page data built from a snapshot, without a chain."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.events import (
+    CampaignOpened,
+    Committed,
+    JobEnded,
+    JobOpened,
+    JobUpdated,
+)
+from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
+from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
+from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
+from hydra_node.chain.events.base import Event
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.dashboard import pages
+from hydra_node.dashboard.view import ChainView
+from hydra_node.web.cache import Loaded
+from tests.support.events import FakeHistory, make_event
+
+HYDRA = 10**18
+ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
+REGISTRY = "0x" + "1" * 40
+TERMS = CampaignTerms(100, 100, 64, HYDRA, 6400, 1, invited_only=False)
+TRAINING = TrainingTerms(1, 1, 8, 1)
+RESULT = Result(b"root", 30 * HYDRA, True, (), "")
+
+
+def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
+    active = Job(BOB, kind, State.ACTIVE, True, 199, 60, 500 * HYDRA, 25 * HYDRA, 5, 90, 480, 1, 200, 0, 0, 10_000)
+    return replace(active, **changed)
+
+
+def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
+    """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
+    held = Projection(
+        jobs={1: job()},
+        campaigns={1: CampaignSummary(TERMS, 100, 200)},
+        submissions={7: SubmissionSummary(1, ADA, SubmissionState.REVEALED, 40)},
+        rewards={1: RESULT},
+        claimed={(1, ADA): 10 * HYDRA},
+    )
+    terms = JobTerms(b"", "", 500 * HYDRA, 25 * HYDRA, 199, 60)
+    opened = make_event(JobOpened, job_id=1, kind=Kind.CAMPAIGN, sponsor=BOB, terms=terms)
+    committed = make_event(Committed, job_id=1, submission_id=7)
+    values: dict[str, Any] = {
+        "chain_id": 1337,
+        "training_registry": REGISTRY,
+        "currency": HYDRA_TOKEN,
+        "now": now,
+        "history": FakeHistory(opened, make_event(CampaignOpened, job_id=1, terms=TERMS), committed, *events),
+        "projection": held,
+        "load": lambda *_: Loaded(),
+        "wallets": {ADA: "ada"},
+    }
+    return ChainView(**values | {"evaluation_of": lambda _: {}, "outcome_of": lambda _: None} | fields)
+
+
+@pytest.mark.parametrize(
+    ("now", "phase"),
+    [
+        (99, {"phase": "accepting data", "until": 100}),
+        (100, {"phase": "data is being revealed", "until": 200}),
+        (200, {"phase": "waiting for validators", "until": None}),
+    ],
+)
+def test_campaign_phase(now: int, phase: dict[str, Any]) -> None:
+    assert pages.job_page(snapshot(now=now), 1).items() >= phase.items()
+
+
+@pytest.mark.parametrize(
+    ("changed", "stage", "label"),
+    [
+        ({"state": State.FORMING}, Stage.IDLE, f"waiting for validators to accept until {format_timestamp(480)}"),
+        ({"has_work": False}, Stage.IDLE, "waiting for trainers"),
+        ({}, Stage.APPEALABLE, "training"),
+        ({"work_end": 90}, Stage.IDLE, "waiting for validators"),
+        ({"work_end": 90}, Stage.APPEALABLE, f"result can be appealed until {format_timestamp(300)}"),
+        ({"state": State.REFUNDED, "ended_at": 50}, Stage.IDLE, "ended without a result"),
+    ],
+)
+def test_job_phase(changed: dict[str, Any], stage: Stage, label: str) -> None:
+    held = Projection(
+        {1: job(Kind.TRAINING, **changed)}, trainings={1: TRAINING}, rounds={1: RoundSummary(stage, 1, 300)}
+    )
+    assert str(lifecycle.phase_of(held, 100, 1)) == label
+    seen = snapshot(
+        make_event(JobUpdated, job_id=1, job=held.jobs[1]),
+        make_event(JobEnded, job_id=1, refund=0),
+        projection=held,
+        now=100,
+    )
+    assert label.startswith(pages.overview(seen)["jobs"][0]["phase"])
+
+
+def test_a_submission_has_the_state_that_the_api_reports() -> None:
+    view = snapshot(now=200)
+    view.projection.submissions[7] = SubmissionSummary(1, ADA, SubmissionState.COMMITTED, 0)
+    assert pages.job_page(view, 1)["submissions"][0]["state"] == "missed"
+
+
+def test_pages_serialize_amounts_as_strings() -> None:
+    # JavaScript numbers lose precision above 2^53, so amounts must be strings.
+    for page in (pages.overview, lambda view: pages.job_page(view, 1)):
+        text = json.dumps(page(snapshot()))
+        assert str(500 * HYDRA) not in text.replace(f'"{500 * HYDRA}"', ""), page

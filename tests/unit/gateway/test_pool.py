@@ -1,0 +1,249 @@
+"""Browsers shorten a gateway's steps and never lengthen them, and only correct work is used and paid."""
+
+import sqlite3
+from collections.abc import Iterator
+from concurrent.futures import CancelledError
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+from unittest.mock import patch
+
+import numpy as np
+import pytest
+
+from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
+from hydra_node.compute.engine.contribution import contribution
+from hydra_node.compute.engine.model import FlatModel, Gradient
+from hydra_node.gateway.compute import pool
+from hydra_node.gateway.compute.pool import ComputeOptions, Idleness
+from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.pay.tracing import find_liars
+from hydra_node.gateway.protocol import result_digest
+from tests.support.browser_job import program, samples
+
+DATA = samples(95)
+ALONE = 24.0  # seconds, for as many micro-batches, of which the last is partly filled
+JOB, TERMS = 1, WageTerms(rate=10, liability=2000, commission=1000)
+PHONE = Device()
+
+
+@dataclass
+class Scene:
+    ledger: Ledger
+    gateway: VirtualGateway
+    model: FlatModel
+    seconds: list[float] = field(default_factory=list)
+
+    @classmethod
+    def of(cls, ledger: Ledger, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
+        model = FlatModel.of(program(**spec or {}))
+        ledger.open_job(JOB, TERMS)
+        return cls(ledger, VirtualGateway(model, ledger, JOB, TERMS, options=ComputeOptions(**options)), model)
+
+    def invited(self, number: int, device: Device = PHONE, cap: int = 10**30) -> Phone:
+        invite(self.ledger, visitor(number).signer, cap)
+        return self.gateway.connect(number, device)
+
+    def train(self, steps: int) -> list[bool]:
+        """Take certified steps, and return whether each has the same bits as when computed alone."""
+        gateway = self.gateway
+        expected = result_digest(self.model.gradient(DATA))
+        exact = []
+        for _ in range(steps):
+            started = gateway.now
+            exact.append(result_digest(gateway.gradient(DATA)) == expected)
+            self.seconds.append(round(gateway.now - started, 6))
+            self.ledger.certify(JOB, {gateway.step: len(DATA)})
+            gateway.step += 1
+        assert max(self.seconds) <= ALONE
+        return exact
+
+    def earned(self, phone: Phone) -> int:
+        return self.ledger.statement(phone.visitor.signer).locked
+
+
+@pytest.fixture
+def ledger() -> Iterator[Ledger]:
+    with Ledger.opened(None) as opened:
+        yield opened
+
+
+def flip_last_bit(result: Gradient, part: str = "vector") -> Gradient:
+    values = np.array(getattr(result, part), np.float32, ndmin=1)
+    values.view(np.int32)[-1] ^= 1
+    return result._replace(**{part: float(values[0]) if part == "loss" else values})
+
+
+def double(result: Gradient) -> Gradient:
+    return result._replace(vector=2 * result.vector)
+
+
+def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)))
+    assert all(scene.train(30))
+
+    assert np.mean(scene.seconds[2:]) < ALONE / 2
+    assert scene.earned(fast) > 2 * max(scene.earned(slow), scene.earned(distant))
+    for phone in (fast, slow, distant):
+        assert 0 < 0.9 * TERMS.wage(phone.assigned) <= scene.earned(phone) <= TERMS.wage(phone.assigned)
+    book = ledger.books()[JOB]
+    assert 0.02 < book.checked / book.delegated < 0.1
+
+
+@pytest.mark.parametrize("device", [Device(noise=1.5), Device(30.0), Device(upload=20.0), Device(0.0, 0.0, 0.0, 0.0)])
+def test_no_device_lengthens_a_step(ledger: Ledger, device: Device) -> None:
+    scene = Scene.of(ledger)
+    for number in range(15):
+        scene.invited(number, device)
+        scene.gateway.connect(100 + number, device)
+    assert all(scene.train(8))
+
+
+def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    silent, gone = scene.invited(1), scene.invited(2)
+    scene.train(3)
+    earned = scene.earned(silent), scene.earned(gone)
+    silent.behavior = lambda _: None
+    scene.gateway.call_at(scene.gateway.now + 1, gone.close)
+    assert all(scene.train(3))
+    assert (scene.earned(silent), scene.earned(gone)) == earned
+
+    reopened = scene.gateway.connect(2, PHONE)
+    scene.train(2)
+    assert scene.earned(reopened) > earned[1] > 0
+
+
+def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    phone = scene.invited(1, Device(40.0))
+    scene.train(10)
+    assert (phone.assigned, phone.browser.idleness) == (0, Idleness.TOO_SLOW)
+    phone.device = PHONE
+    scene.train(8)
+    assert scene.earned(phone) and not phone.browser.idleness
+
+
+def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    phone = scene.gateway.connect(1, Device(1.0))
+    assert all(scene.train(25))
+    assert scene.seconds[1] == ALONE and np.mean(scene.seconds[-5:]) < 0.7 * ALONE
+    assert scene.earned(phone) > TERMS.liability
+
+
+@pytest.mark.parametrize(("share", "rate"), [(0.0, 0.05), (0.2, 0.05), (0.2, 1.0)])
+def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, share: float, rate: float) -> None:
+    scene = Scene.of(ledger, newcomer_share=share, check_rate=rate)
+    for generation in range(5):
+        phones = [scene.gateway.connect(20 * generation + number, PHONE) for number in range(20)]
+        scene.train(2)
+        for phone in phones:
+            phone.close()
+    book = ledger.books()[JOB]
+    assert share / 2 * book.computed <= book.checked <= share * book.computed
+
+
+def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    for number in range(6):
+        scene.invited(number)
+    scene.train(10)
+    for number in range(10, 40):
+        scene.gateway.connect(number, Device(0.1, 0.1, 0.1))
+        scene.gateway.connect(100 + number, PHONE).behavior = lambda _: None
+    scene.train(10)
+    assert np.mean(scene.seconds[12:]) < 1.1 * np.mean(scene.seconds[2:10])
+
+
+@pytest.mark.parametrize("part", ["vector", "loss", "trace"])
+def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: Ledger, part: str) -> None:
+    scene = Scene.of(ledger)
+    liar = scene.gateway.connect(1, PHONE)
+    liar.behavior = partial(flip_last_bit, part=part)
+    assert all(scene.train(4))
+    assert "wrong" in liar.rejected and not scene.earned(liar)
+
+
+def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in_the_step(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.25)
+    liar = scene.invited(1, Device(0.1, 0.1, 0.1))
+    scene.train(3)
+    assert scene.earned(liar)
+    when_rejected: list[int] = []
+    liar.browser.reject = lambda _: when_rejected.append(scene.earned(liar))
+    liar.behavior = double
+    assert all(scene.train(1)) and when_rejected == [0]
+    assert not ledger.arrive(liar.visitor) and not ledger.pledge(JOB, [liar.visitor])
+
+
+@pytest.mark.parametrize("spec", [{}, {"local": {"steps": 3}}], ids=["synchronous", "local steps"])
+def test_tracing_names_the_liar_and_nobody_else(ledger: Ledger, spec: dict[str, Any]) -> None:
+    scene = Scene.of(ledger, spec, check_rate=0.0)
+    gateway = scene.gateway
+    liar, *_ = (scene.invited(number, Device(1.0, 0.1, 0.1)) for number in range(3))
+    honest = FlatModel.of(program(**spec))
+    expected = result_digest(contribution(honest, DATA, 0))
+    assert result_digest(contribution(gateway, DATA, 0)) == expected
+    assert len({each.signer for each in ledger.unchecked(JOB, 0)}) == 3
+    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0))
+
+    liar.behavior = double  # in another attempt at the same step
+    assert result_digest(contribution(gateway, DATA, 0)) != expected
+    assert find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)) == {liar.visitor.signer}
+
+    honest.parameters += 1
+    assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
+
+
+def test_no_result_is_used_that_the_ledger_could_not_record(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
+    liar = scene.invited(1)
+    scene.train(2)
+    liar.behavior = double
+    with patch.object(ledger, "record", side_effect=sqlite3.OperationalError("database or disk is full")):
+        assert all(scene.train(1))
+        assigned = liar.assigned
+        assert all(scene.train(3))
+    assert (liar.assigned, liar.browser.idleness) == (assigned, Idleness.NO_LEDGER)
+
+    earned = scene.earned(liar)
+    liar.behavior = lambda result: result
+    scene.train(5)
+    assert scene.earned(liar) > earned, "a phone must not stop for the night"
+
+
+def test_a_gradient_of_several_waves_has_the_same_bits(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pool, "MAX_WAVE", 10)
+    scene = Scene.of(ledger)
+    phone = scene.invited(1)
+    assert all(scene.train(3)) and scene.earned(phone)
+
+
+def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: Ledger) -> None:
+    scene = Scene.of(ledger, check_rate=0.0)
+    phone = scene.invited(1)
+    scene.train(2)
+
+    def cancel() -> None:
+        raise CancelledError
+
+    scene.gateway.call_at(scene.gateway.now + 0.5, cancel)
+    with pytest.raises(CancelledError):
+        scene.gateway.gradient(DATA.take(np.arange(90, 10, -1)))
+    assert phone.browser.held
+    assert all(scene.train(2))
+
+
+def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: Ledger) -> None:
+    scene = Scene.of(ledger)
+    for number in range(6):
+        scene.invited(number)
+    scene.train(3)
+    fast = scene.invited(9, Device(0.0, 0.0, 0.0))
+    scene.train(12)
+    fast.behavior = lambda _: None
+    assert all(scene.train(1))
+    assert scene.seconds[-1] < 0.6 * ALONE

@@ -1,0 +1,254 @@
+"""The gateway's limits on connections, origins and uploads."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import datetime
+import hashlib
+import itertools
+import json
+import ssl
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import MagicMock
+
+import aiohttp
+import pytest
+from aiohttp import web
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.errors import HydraError
+from hydra_node.gateway import server
+from hydra_node.gateway.data import relayer, routes
+from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.p2p import tasks
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.web import server as web_server
+
+SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
+POLICY = CampaignPolicy.from_fields(
+    title="t", item_schema=SCHEMA, reference="", licences=("CC0-1.0",), consent="c", max_items=12, price_wei=1
+)
+UPLOAD, FULL = f"/data/submissions?campaign=1&licence=CC0-1.0&account=0x{'1' * 40}", bytes(12 * (4 + 24 * 24))
+
+
+async def subnet(request: web.Request) -> web.Response:
+    return web.Response(text=web_server.client_subnet(request))
+
+
+@contextlib.asynccontextmanager
+async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncIterator[tuple[aiohttp.ClientSession, int]]:
+    numbers = itertools.count()
+
+    def draft(*_: object, subnet: str, **__: object) -> MagicMock:
+        submission = MagicMock(id=str(next(numbers)), subnet=subnet)
+        return MagicMock(submission=submission, payload=b"", authorization={"message": {}})
+
+    api = routes.DataApi(MagicMock(open_campaigns=lambda: {1: policy}, draft=draft, submissions={}))
+    async with (
+        server.Gateway([web.get("/subnet", subnet), *api.routes()], **options).running("127.0.0.1", 0) as port,
+        aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http,
+        asyncio.timeout(30),
+    ):
+        yield http, port
+
+
+async def status(request: Any) -> int:
+    async with request as response:
+        return response.status
+
+
+@pytest.mark.parametrize(
+    ("behind_proxy", "forwarded", "expected"),
+    [
+        (False, "8.8.8.8", "127.0.0.1"),
+        (True, "1.1.1.1, 8.8.8.8", "080808"),
+        (True, "::ffff:8.8.8.9", "080808"),
+        (True, "2a00:1:2:3::4", "2a0000010002"),
+        (True, "192.168.1.7", "192.168.1.7"),
+        (True, "nonsense", ""),
+    ],
+)
+async def test_only_a_declared_proxy_names_the_client(behind_proxy: bool, forwarded: str, expected: str) -> None:
+    async with serving(behind_proxy=behind_proxy) as (http, _):
+        assert await (await http.get("/subnet", headers={"X-Forwarded-For": forwarded})).text() == expected
+
+
+async def test_other_sites_are_rejected() -> None:
+    async with serving(public_url="https://hydra.example/") as (http, _):
+        for headers in ({"Host": "evil.example"}, {"Origin": "http://evil.example"}, {"Origin": "null"}):
+            assert await status(http.post(UPLOAD, data=FULL, headers=headers)) == 403
+        for headers in ({"Host": "hydra.example"}, {"Origin": "https://hydra.example"}):
+            assert await status(http.post(UPLOAD, data=FULL, headers=headers)) == 200
+
+
+async def test_only_static_files_are_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "a.wasm").write_bytes(b"code")
+    (tmp_path / "b.py").touch()
+    monkeypatch.setattr(server, "STATIC", tmp_path)
+    async with serving() as (http, _):
+        response = await http.get("/static/a.wasm")
+        assert (response.content_type, await response.read()) == ("application/wasm", b"code")
+        assert "default-src 'none'" in response.headers["Content-Security-Policy"]
+        for path in ("/static/b.py", "/static/..%2fserver.py", "/metrics", "/data/submissions/guess"):
+            assert await status(http.get(path)) == 404
+
+
+@pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n", b"GET /subnet HTTP/1.1\r\nHost: localhost\r\n\r\nGET /"])
+async def test_slow_clients_are_disconnected(sent: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web_server, "IDLE_SECONDS", 0.1)
+    async with serving() as (_, port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(sent)
+        await reader.read()
+        writer.close()
+
+
+def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web_server, "MAX_CONNECTIONS", 4)
+
+    async def flood() -> None:
+        async with serving() as (http, port):
+            honest = await asyncio.open_connection("127.0.0.1", port, local_addr=("127.0.0.2", 0))
+            for _ in range(8):  # closed connections do not count
+                assert await status(http.get("/subnet", headers={"Connection": "close"})) == 200
+            others = [await asyncio.open_connection("127.0.0.1", port) for _ in range(8)]
+            assert [await reader.read() for reader, _ in others[:5]] == [b""] * 5
+            for reader, writer in (honest, *others[5:]):
+                writer.write(b"GET /subnet HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                assert b"200" in await reader.readline()
+            for _, writer in (honest, *others):
+                writer.close()
+
+    tasks.run(flood())  # the commands' loop, whose sockets differ from asyncio's
+
+
+async def test_personal_data_cannot_be_signed_until_the_visitor_keeps_it() -> None:
+    columns = [{"name": "text", "kind": "text", "shape": [20]}]
+    schema = {"modality": "text", "dtype": "u1", "shape": (20,), "scale": 1, "classes": 1, "columns": columns}
+    body = b"".join(bytes(4) + text.ljust(20, b"\0") for text in (b"hello", b"202-555-0142"))
+    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
+        async with http.post(UPLOAD, data=body) as response:
+            assert await response.json() == {"personal_data": [{"index": 1, "found": "phone number ***42"}]}
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 404
+        assert await status(http.post(UPLOAD + "&keep_personal_data=true", data=body)) == 200
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 200
+
+
+async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(routes, "MAX_BUFFERED_BYTES", 140_000)
+    async with serving() as (http, _):
+        for _ in range(20):  # refused bytes are released
+            assert await status(http.post(UPLOAD, data=FULL + b"x")) == 413
+        for _ in range(routes.MAX_PER_SUBNET + 1):
+            assert await status(http.post(UPLOAD, data=FULL)) == 200
+        assert [await status(http.post(f"/data/submissions/{key}?signature=0x")) for key in "011"] == [404, 200, 404]
+        for path in (UPLOAD.replace("=1", "=2"), UPLOAD + "&payout=me", "/data/submissions/2?signature=0xz"):
+            assert await status(http.post(path, data=FULL)) == 400
+        monkeypatch.setattr(routes, "MAX_BUFFERED_BYTES", 100)
+        assert await status(http.post(UPLOAD, data=FULL)) == 503
+
+
+async def test_unsigned_uploads_of_others_do_not_displace_a_draft(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(routes, "MAX_BUFFERED_BYTES", 140_000)
+    async with serving(behind_proxy=True) as (http, _):
+        assert await status(http.post(UPLOAD, data=FULL)) == 200
+        flood = [{"X-Forwarded-For": f"8.8.{subnet}.8"} for subnet in range(4) for _ in range(8)]
+        assert 503 in [await status(http.post(UPLOAD, data=FULL, headers=each)) for each in flood]
+        assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "9.9.9.9"})) == 200
+        assert await status(http.post("/data/submissions/0?signature=0x")) == 200
+
+
+@pytest.mark.parametrize("changes", [{"shape": (-4,)}, {"shape": (0,)}, {"classes": 100_000}])
+def test_a_policy_that_would_break_the_page_is_not_offered(changes: dict[str, Any]) -> None:
+    fields = POLICY.to_dict()
+    fields["item_schema"] |= changes
+    document = json.dumps(fields).encode()
+    with contextlib.suppress(HydraError):
+        ipfs = MagicMock(cat=lambda *_, **__: document)
+        job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=hashlib.sha256(document).digest())
+        assert relayer._read_policy(ipfs, MagicMock(max_items=12), job) is None
+
+
+async def test_stalled_uploads_block_only_their_subnet_until_they_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(routes, "MAX_PER_SUBNET", 1)
+    stalled = f"POST {UPLOAD} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99\r\n\r\n".encode()
+    async with serving(behind_proxy=True) as (http, port):
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(stalled)
+        assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "8.8.8.8"})) == 200
+        assert await status(http.post(UPLOAD, data=FULL)) == 429
+        monkeypatch.setattr(routes, "IDLE_SECONDS", 0.05)
+        writer.write(b"x")
+        assert b"408" in await reader.readline()
+        writer.close()
+        monkeypatch.undo()
+        assert await status(http.post(UPLOAD, data=FULL)) == 200
+
+
+def test_https(tmp_path: Path) -> None:
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=localhost")
+    dates = datetime.datetime(2020, 1, 1), datetime.datetime(2100, 1, 1)
+    certificate = x509.CertificateBuilder(name, name, key.public_key(), 1, *dates).sign(key, hashes.SHA256())
+    pem, file = serialization.Encoding.PEM, tmp_path / "both.pem"
+    secret = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    file.write_bytes(certificate.public_bytes(pem) + secret)
+
+    async def fetch() -> int:
+        async with (
+            server.Gateway().running("127.0.0.1", 0, server.load_certificate(file, file)) as port,
+            aiohttp.ClientSession() as http,
+        ):
+            return await status(http.get(f"https://localhost:{port}/", ssl=ssl.create_default_context(cafile=file)))
+
+    assert tasks.run(fetch()) == 200
+    with pytest.raises(HydraError, match="--certificate"):
+        server.load_certificate(None, file)
+
+
+async def test_a_client_that_hangs_up_cannot_pile_up_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(web_server, "MAX_REQUESTS", 4)
+    arrived = asyncio.Semaphore(0)
+
+    async def queue_up(_request: web.Request) -> web.Response:
+        arrived.release()
+        return await asyncio.Future[web.Response]()
+
+    gateway = server.Gateway([web.get("/busy", queue_up)], behind_proxy=True)
+    async with gateway.running("127.0.0.1", 0) as port, aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http:
+        for _ in range(2):
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(b"GET /busy HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            await arrived.acquire()
+            writer.close()
+            await writer.wait_closed()
+        assert await status(http.get("/")) == 429
+        for _ in range(5):
+            assert await status(http.get("/", headers={"X-Forwarded-For": "9.9.9.9"})) == 200
+
+
+async def test_visitors_do_not_learn_the_endpoint() -> None:
+    async def fail(_request: web.Request) -> web.Response:
+        raise RpcUnavailableError("https://api-key.example did not answer")
+
+    async with (
+        server.Gateway([web.get("/fail", fail)]).running("127.0.0.1", 0) as port,
+        aiohttp.ClientSession() as http,
+    ):
+        response = await http.get(f"http://127.0.0.1:{port}/fail")
+        assert "api-key" not in await response.text()
+        assert response.status == 503
+
+
+@pytest.mark.parametrize(("text", "expected"), [(b"short", 200), (b"long " * 6000, 400)], ids=["padding", "text"])
+async def test_the_search_for_personal_data_is_bounded(text: bytes, expected: int) -> None:
+    width = 30_000
+    columns = [{"name": "text", "kind": "text", "shape": [width]}]
+    schema = {"modality": "text", "dtype": "u1", "shape": (width,), "scale": 1, "classes": 1, "columns": columns}
+    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
+        assert await status(http.post(UPLOAD, data=12 * (bytes(4) + text.ljust(width, b"\0")))) == expected

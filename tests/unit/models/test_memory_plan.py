@@ -1,0 +1,190 @@
+"""A job gets the fastest plan that fits the sponsor's machine, and gives up precision only when nothing else helps."""
+
+import functools
+import itertools
+
+import numpy as np
+import pytest
+import torch
+import transformers
+
+from harness.browser_jobs import random_samples
+from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.engine import frozen, profiler, tab_memory
+from hydra_node.compute.engine.manifest import Bucket
+from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.program import load_program
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.compute.exact.weights import Encoding
+from hydra_node.models import packaging
+from hydra_node.models.draft import token_loss
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.tasks import vocabulary
+from hydra_node.models.huggingface.tasks.generation import LanguageModeling
+from hydra_node.models.huggingface.tasks.text import PADDING, token_label_feed
+from hydra_node.models.memory_plan import JOB_SHARE, Budget, MemoryPlanner
+from hydra_node.models.options import InvalidRequestError
+from hydra_node.models.recipe import Task, TransformersRecipe
+from tests.support.exact.comparison import distance
+from tests.support.training.digits import digits_spec
+
+VOCABULARY = 8000
+FEEDS = [
+    Feed(name="input", dtype="int32", minimum=0, maximum=VOCABULARY - 1, padding=PADDING),
+    token_label_feed(VOCABULARY),
+]
+
+
+def language_model(kind="llama", rank=1, **settings):
+    """Return a model whose weights were published in bfloat16."""
+    sizes = {"hidden_size": 64, "num_hidden_layers": 4, "num_attention_heads": 2, "vocab_size": VOCABULARY}
+    with seeded(0):
+        model = transformers.AutoModelForCausalLM.from_config(
+            transformers.AutoConfig.for_model(kind, **sizes, **settings)
+        )
+        return base_model.select_trainable(model.bfloat16().float(), TransformersRecipe(Task.CAUSAL_LM, rank)).eval()
+
+
+@functools.cache
+def traced(rank=1, buckets=(8, 64)):
+    module = language_model(rank=rank, intermediate_size=2048)
+    return packaging.trace(module, LanguageModeling.loss, FEEDS, [Bucket.of(length, rows=2) for length in buckets])
+
+
+def written(folder, plan):
+    folder.mkdir()
+    return load_program(digits_spec(**traced().write(folder, plan)._asdict()), folder.iterdir())
+
+
+@pytest.mark.slow
+def test_smaller_machines_get_slower_plans_and_lose_precision_last(tmp_path):
+    plans = []
+    machine_bytes = 1e9
+    with pytest.raises(InvalidRequestError, match="pass --memory 1"):
+        while True:
+            plan = traced().fastest_plan(Budget(machine_bytes))
+            program = written(tmp_path / str(len(plans)), plan)
+            needed = profiler.state_bytes(program.spec, profiler.TRAINER_VECTORS) + profiler.executor_bytes(
+                [graph for pair in program.graphs.values() for graph in pair], plan.encodings, plan.cache_weights
+            )
+            assert needed <= 1.01 * JOB_SHARE * machine_bytes  # the execution trace adds a few nodes
+            plans.append((plan, program))
+            machine_bytes = 0.98 * needed / JOB_SHARE
+
+    (fastest, program), *_ = plans
+    assert fastest.cache_weights
+    assert not fastest.recomputed
+    assert not fastest.slowdowns(has_frozen_weights=True)
+    assert Encoding.BFLOAT16 in fastest.encodings.values()
+    is_rounded = [Encoding.INT8 in plan.encodings.values() for plan, _ in plans]
+    assert is_rounded == sorted(is_rounded)
+    assert is_rounded[-1]
+    last_lossless, _ = plans[is_rounded.index(True) - 1]
+    assert not last_lossless.cache_weights
+    assert len(last_lossless.slowdowns(has_frozen_weights=True)) == 2
+    assert last_lossless.slowdowns(has_frozen_weights=False) == ["recompute activations"]
+    assert last_lossless.recomputed == {64}, "the short bucket needs no recomputation"
+
+    samples = random_samples(program, 4, np.random.default_rng(0))
+    expected = FlatModel.of(program).gradient(samples)
+    for (_, program), rounded in zip(plans, is_rounded, strict=True):
+        found = FlatModel.of(program).gradient(samples)
+        if rounded:
+            assert 0 < distance(found.vector, expected.vector) < 0.05
+        else:
+            assert (found.vector.tobytes(), found.trace.tobytes()) == (
+                expected.vector.tobytes(),
+                expected.trace.tobytes(),
+            )
+
+
+def test_a_small_tab_costs_recomputation_but_neither_precision_nor_the_trainers_cache():
+    def tab_bytes(plan):
+        gradients = [pair.gradient for pair in plan.graphs.values()]
+        return tab_memory.tab_bytes(gradients, plan.encodings, cache_weights=False)
+
+    fastest = traced().fastest_plan(Budget())
+    enough = tab_bytes(fastest)
+    assert not traced().fastest_plan(Budget(tab_bytes=enough)).recomputed
+    for limit in (enough - 1, 0):
+        plan = traced().fastest_plan(Budget(tab_bytes=limit))
+        assert tab_bytes(plan) < enough
+        assert (plan.recomputed, plan.cache_weights, plan.encodings) == ({64}, True, fastest.encodings)
+
+
+def refusal(budget):
+    with pytest.raises(InvalidRequestError) as caught:
+        traced().fastest_plan(budget)
+    return str(caught.value)
+
+
+def batch_bytes_that_need_8_bits(machine_bytes):
+    """Return the size of a batch that leaves a machine room for the weights in 8 bits, but not in 16."""
+    planner = MemoryPlanner(traced().graphs, traced().frozen)
+    lossless, rounded = (planner.smallest(lossless=each).nbytes for each in (True, False))
+    parameters = sum(each.numel() for each in language_model(intermediate_size=2048).parameters() if each.requires_grad)
+    return int(JOB_SHARE * machine_bytes) - profiler.vector_bytes(parameters) - (lossless + rounded) // 2
+
+
+def test_a_refusal_says_which_memory_costs_precision():
+    batch_bytes = batch_bytes_that_need_8_bits(2e9)
+    assert "pass --memory 3, or --memory 2 to round the frozen weights" in refusal(Budget(1e9, batch_bytes))
+    for machine_bytes, is_rounded in ((2e9, True), (3e9, False)):
+        plan = traced().fastest_plan(Budget(machine_bytes, batch_bytes))
+        assert (Encoding.INT8 in plan.encodings.values()) == is_rounded
+
+
+def test_a_refusal_advises_no_memory_above_the_networks_ceiling():
+    batch_bytes = batch_bytes_that_need_8_bits(2e9)
+    assert "pass --memory 2 to round" in refusal(Budget(1e9, batch_bytes, ceiling_bytes=2e9))
+    hopeless = refusal(Budget(1e9, batch_bytes, ceiling_bytes=1e9))
+    assert "pass --memory" not in hopeless
+    assert "validators may have only 1 GB" in hopeless
+
+
+def test_jobs_on_one_base_model_store_the_same_weights(tmp_path, monkeypatch):
+    monkeypatch.setattr(frozen, "FILE_BYTES", 1 << 20)
+    contents = []
+    for program in (traced(), traced(rank=2, buckets=(16,))):
+        folder = tmp_path / str(len(contents))
+        folder.mkdir()
+        program.write(folder, program.fastest_plan(Budget()))
+        contents.append([path.read_bytes() for path in sorted(folder.glob("frozen-*"))])
+    assert len(contents[0]) > 3
+    assert contents[0][:-1] == contents[1][:-1]
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("llama", {"intermediate_size": 32}),
+        ("gemma2", {"intermediate_size": 32, "head_dim": 8, "num_key_value_heads": 2, "final_logit_softcapping": 0.1}),
+        ("opt", {"ffn_dim": 32, "word_embed_proj_dim": 32}),
+        ("gpt2", {}),
+    ],
+)
+def test_the_loss_in_chunks_is_the_models_own(kind, settings, monkeypatch):
+    monkeypatch.setattr(vocabulary, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(vocabulary, "MAX_WHOLE_LOGITS", 0)
+    model = language_model(kind, **settings)
+    tokens = torch.randint(VOCABULARY, (3, 7), generator=torch.Generator().manual_seed(0))
+    logits = model(input_ids=tokens).logits
+    targets = tokens.roll(1).where(tokens % 3 > 0, logits.argmax(2)).where(tokens % 4 > 0, -100)
+    heights = []
+    model.get_output_embeddings().register_forward_hook(lambda _layer, _inputs, output: heights.append(output.shape[1]))
+    for _ in range(2):
+        torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, targets), token_loss(logits, targets))
+    assert heights == list(itertools.chain([8, 8, 5], [8, 8, 5]))
+    heights.clear()
+    for_phones = vocabulary.next_token_loss(model, tokens, targets, for_phones=True)
+    torch.testing.assert_close(for_phones, token_loss(logits, targets))
+    assert max(heights) == 4
+
+
+def test_a_model_whose_decoder_is_its_output_layer_gets_its_loss_as_a_whole(monkeypatch):
+    monkeypatch.setattr(vocabulary, "CHUNK_TOKENS", 8)
+    monkeypatch.setattr(vocabulary, "MAX_WHOLE_LOGITS", 0)
+    model = language_model("modernbert-decoder", intermediate_size=32, pad_token_id=0)
+    tokens = torch.arange(21).view(3, 7)
+    expected = token_loss(model(input_ids=tokens).logits, tokens)
+    torch.testing.assert_close(vocabulary.next_token_loss(model, tokens, tokens), expected)
