@@ -78,7 +78,7 @@ class Client:
     ) -> None:
         require_type("config", config, Config | None)
         hidden = None if password is None else Password(password)
-        self.session = Session(config or Config.load(), on_event, confirm, hidden)
+        self.session = Session(config or Config.load(), on_event, confirm, background, hidden)
 
     @property
     def config(self) -> Config:

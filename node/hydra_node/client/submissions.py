@@ -15,7 +15,6 @@ from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import Handle
-from hydra_node.daemon import background
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, save
 from hydra_node.datasets.items import Schema
 from hydra_node.datasets.readers import ReadOptions
@@ -38,6 +37,7 @@ from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, f
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_languages
 from hydra_node.session.node import Node
+from hydra_node.session.registry import find_daemon
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -156,12 +156,12 @@ def submit(
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             if wait:
                 return await submitter.contribute(prepared)
-            service = background.running(node.folder)
+            service = find_daemon(node.folder)
             if service and not service.unlocked:  # it could not sign the reveal, and the bond would be lost
                 number = await submitter.contribute(prepared, wait=False)
             else:
                 number = await submitter.commit(prepared)
-            await asyncio.to_thread(background.hand_over, node, report, campaign, number)
+            await asyncio.to_thread(node.hand_over, report, campaign, number)
             return number
 
     with open_table(file, columns, session.note, publishes=True) as table:
@@ -179,7 +179,7 @@ def submit(
         return Submission(session, session.run(contribute))
     except BaseException:
         if not wait:  # the bond may be at stake already, and nobody else would reveal the data
-            background.ensure_running(node)
+            session.daemon.ensure_running(session)
         raise
 
 

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
-from hydra_node.daemon import LOG_FILE, folder_of, pause, saved_password, training
+from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_password, training
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.limits import Limits, LimitSource, apply_priority
@@ -73,7 +73,7 @@ class Service:
     def _train(self, password: Password) -> None:
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)
-        session = Session(config, self.on_event, lambda _question: False, password)
+        session = Session(config, self.on_event, lambda _question: False, background, password)
         reader = session.reader  # this reports an unreachable chain, for which a daemon would wait in silence
         if reader.escrow.address != enrollment.escrow:  # a link joined since must not spend this wallet's ether
             raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")

@@ -1,21 +1,26 @@
 """Start, inspect and stop a node that outlives the command that needs it."""
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE
 from hydra_node.errors import HydraError
-from hydra_node.events import InBackground, Listener, NodeStarted
+from hydra_node.events import NodeStarted
 from hydra_node.session.config import current
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
-from hydra_node.session.registry import ProcessRecord, Rank, processes, request_stop
+from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
+
+if TYPE_CHECKING:
+    from hydra_node.p2p.host import Host
 
 LOG_FILE = "node.log"
 START_SECONDS = 60.0
@@ -87,7 +92,7 @@ def serve_detached(session: Session, relay_limit: float, *, locked: bool, until_
     _connect(session, locked=locked, until_idle=until_idle, daemon=False)
     node = Node(session)
     stop(node.folder, START_SECONDS, only_on_demand=True)
-    record = running(node.folder)
+    record = find_daemon(node.folder)
     if record:
         text = f"the node already runs as process {record.pid}, with its own options; see: {node.status_command}"
     else:
@@ -105,14 +110,6 @@ def _connect(session: Session, *, locked: bool, until_idle: bool, daemon: bool) 
     if locked and not until_idle and not session.has_network:
         return None
     return session.connect(signing=not locked, daemon=daemon)
-
-
-def running(folder: Path) -> ProcessRecord | None:
-    """Return the record of the `node start` process of a data directory, once its node serves peers."""
-    live = processes(folder).values()
-    if not any(each.address for each in live):
-        return None
-    return next((each for each in live if each.rank is Rank.SERVICE), None)
 
 
 def start(node: Node, arguments: list[str], *, unlock: bool = True) -> ProcessRecord:
@@ -135,7 +132,7 @@ def start(node: Node, arguments: list[str], *, unlock: bool = True) -> ProcessRe
     password = node.session.password().encode() + b"\r\n" if unlock else b""  # the reader strips exactly this ending
     log = node.folder / LOG_FILE
     child = supervisor.start("the background node", command, log, environment=environment, secret=password)
-    return child.wait_until_ready(lambda: running(node.folder), START_SECONDS)
+    return child.wait_until_ready(lambda: find_daemon(node.folder), START_SECONDS)
 
 
 def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
@@ -152,14 +149,20 @@ def stop(folder: Path, timeout: float, *, only_on_demand: bool = False) -> int:
     return len(asked)
 
 
-def ensure_running(node: Node) -> ProcessRecord:
+def ensure_running(session: Session) -> ProcessRecord:
     """Return the wallet's background node. If there is none, start one that exits when no duty is left."""
-    return running(node.folder) or start(node, ["--until-idle", "--relay-limit=0"])
+    node = Node(session)
+    return find_daemon(node.folder) or start(node, ["--until-idle", "--relay-limit=0"])
 
 
-def hand_over(node: Node, report: Listener, job: int, submission: int | None = None) -> None:
-    """Leave the wallet's duties to a background node, which exits when none is left."""
-    record = ensure_running(node)
-    does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
-    text = f"a background node {does}; see: {node.status_command}"
-    report(InBackground(text, record.pid, job=job, submission=submission))
+async def perform_duties(
+    session: Session, host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
+) -> None:
+    """Perform the duties of `account` until canceled, and call `on_idle` whenever none is left."""
+    from hydra_node.daemon.duties import Duties, is_finished
+
+    def on_poll(duties: Duties) -> None:
+        if is_finished(duties, client, session.config.rpc):
+            on_idle()
+
+    await Duties(host, client, account, session.config).run(on_poll)

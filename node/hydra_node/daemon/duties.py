@@ -11,6 +11,7 @@ from enum import StrEnum, auto
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple, Self
+from urllib.parse import urlsplit
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
@@ -18,6 +19,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
+from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.errors import HydraError
@@ -40,6 +42,7 @@ MAX_BACKOFF_SECONDS = 3600.0
 MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
+DEVNET_GRACE_SECONDS = 30.0
 HEAD_START = 1 / 3  # of a reveal window, in which an attending process reveals alone, so that gas is not paid twice
 
 
@@ -235,3 +238,10 @@ class Duties:
             if paid:
                 log.info("job %d: claimed %s", job, self._client.currency.format(paid))
             self._claimed[job] = result
+
+
+def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
+    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
+    loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
+    stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
+    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)

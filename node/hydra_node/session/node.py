@@ -7,33 +7,27 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import urlsplit
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.daemon.election import Candidate
-from hydra_node.events import Listener, Serving
+from hydra_node.events import InBackground, Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.session.election import Candidate
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem, terminal
 
 if TYPE_CHECKING:
-    from hydra_node.daemon.duties import Duties
     from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
     from hydra_node.p2p.node.peer import PeerOptions
-
-DEVNET_GRACE_SECONDS = 30.0
 
 
 @dataclass(frozen=True)
@@ -92,7 +86,10 @@ class Node:
         """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
         with self._register(Rank.COMMAND, client) as me:
             me.update(attending=jobs)
-            async with Candidate(self.folder, me, partial(self.running, client)).standing(), self.guest(client) as host:
+            async with (
+                Candidate(self.folder, me, partial(self.running, client)).run_election(),
+                self.guest(client) as host,
+            ):
                 yield host
 
     @contextlib.asynccontextmanager
@@ -105,7 +102,7 @@ class Node:
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
             candidate = Candidate(self.folder, me, partial(self.running, client, options, keys=keys))
-            async with candidate.standing():
+            async with candidate.run_election():
                 assert candidate.host is not None
                 yield candidate.host, me
 
@@ -116,13 +113,12 @@ class Node:
         options: PeerOptions | None = None,
         *,
         keys: bool = True,
-        on_poll: Callable[[Duties], None] = lambda _: None,
+        on_idle: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[Host]:
         """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data.
 
         Without `options`, it relays for nobody, since it probably runs in a home.
         """
-        from hydra_node.daemon.duties import Duties
         from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
 
@@ -134,7 +130,7 @@ class Node:
                         tasks.start(KeyExchange(host, client).follow_revocations())
                     with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
                         account = client.address if client.sender else self.session.address
-                        tasks.start(Duties(host, client, account, self.session.config).run(on_poll))
+                        tasks.start(self.session.daemon.perform_duties(self.session, host, client, account, on_idle))
                 yield host
             finally:
                 await tasks.close()
@@ -145,20 +141,27 @@ class Node:
         """Run the node whenever no trainer or validator does, for ever or `until_idle`."""
         finished = asyncio.Event()
 
-        def on_poll(duties: Duties) -> None:
-            if until_idle and client and is_finished(duties, client, self.session.config.rpc):
+        def on_idle() -> None:
+            if until_idle:
                 finished.set()
 
         @contextlib.asynccontextmanager
         async def run_node() -> AsyncIterator[Host]:
-            async with self.running(client, options, on_poll=on_poll) as host:
+            async with self.running(client, options, on_idle=on_idle) as host:
                 report(Serving(f"serving at {host.address}", str(host.address), str(self.folder)))
                 yield host
 
         with self._register(Rank.SERVICE, client) as me:
             me.update(until_idle=until_idle)
-            async with Candidate(self.folder, me, run_node).standing():
+            async with Candidate(self.folder, me, run_node).run_election():
                 await finished.wait()
+
+    def hand_over(self, report: Listener, job: int, submission: int | None = None) -> None:
+        """Leave the wallet's duties to the daemon, which is started if necessary. Blocking."""
+        record = self.session.daemon.ensure_running(self.session)
+        does = "serves this wallet's jobs" + (" and claims its rewards" if record.unlocked else ", but cannot claim")
+        text = f"a background node {does}; see: {self.status_command}"
+        report(InBackground(text, record.pid, job=job, submission=submission))
 
     def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
         if client is None:
@@ -208,10 +211,3 @@ class Node:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
                 await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
             yield host
-
-
-def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
-    """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
-    loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
-    stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
-    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)

@@ -105,6 +105,14 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
     return found
 
 
+def find_daemon(folder: Path) -> ProcessRecord | None:
+    """Return the record of the `node start` process of a data directory, once its node serves peers."""
+    live = processes(folder).values()
+    if not any(each.address for each in live):
+        return None
+    return next((each for each in live if each.rank is Rank.SERVICE), None)
+
+
 def request_stop(folder: Path, *, only_on_demand: bool = False) -> set[str]:
     """Ask every live process to exit as on Ctrl-C, and return their IDs."""
     asked = {name for name, each in processes(folder).items() if each.until_idle or not only_on_demand}

@@ -1,4 +1,4 @@
-"""What a client shares with its handles: the wallet, the chain, and the way to its user."""
+"""What a client shares with its handles: the wallet, the chain connection and the event callbacks."""
 
 import hashlib
 import logging
@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
@@ -23,7 +23,11 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note
 from hydra_node.session.config import Config
 from hydra_node.session.operation import Operation, Work
+from hydra_node.session.registry import ProcessRecord
 from hydra_node.system import filesystem
+
+if TYPE_CHECKING:
+    from hydra_node.p2p.host import Host
 
 log = logging.getLogger(__name__)
 
@@ -34,6 +38,18 @@ STOPPING_PATIENCE_SECONDS = 3.0
 
 class NoNetworkError(HydraError):
     """No network is configured and no devnet is running."""
+
+
+class Daemon(Protocol):
+    """What workflows need from `daemon.background`, which they cannot import because its duties call the roles."""
+
+    def ensure_running(self, session: "Session") -> ProcessRecord:
+        """Return the wallet's daemon. If there is none, start one that exits when no duty is left."""
+
+    async def perform_duties(
+        self, session: "Session", host: "Host", client: ChainClient, account: str, on_idle: Callable[[], None]
+    ) -> None:
+        """Perform the duties of `account` in this process until canceled, and call `on_idle` whenever none is left."""
 
 
 @dataclass(eq=False)
@@ -48,6 +64,7 @@ class Session:
     config: Config
     report: Listener
     agrees: Callable[[str], bool]
+    daemon: Daemon
     given_password: Password | None = field(default=None, repr=False)
 
     def note(self, text: str) -> None:
@@ -253,11 +270,11 @@ class Session:
     def start(self, work: Work[T], daemon: ChainClient | None = None) -> Operation[T]:
         """Start work in the background. Once it stops, the connection of a `daemon` no longer waits out an outage."""
 
-        def lose_patience() -> None:
+        def shorten_retry_timeout() -> None:
             if daemon is not None:
                 daemon.rpc.outages.patience = STOPPING_PATIENCE_SECONDS
 
-        return Operation.start(work, self.report, lose_patience)
+        return Operation.start(work, self.report, shorten_retry_timeout)
 
     def run(self, work: Work[T]) -> T:
         """Do asynchronous work, and return its result."""

@@ -15,14 +15,13 @@ from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.daemon import duties as module
-from hydra_node.daemon.duties import Duties
+from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, Duties, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
-from hydra_node.session.node import DEVNET_GRACE_SECONDS, is_finished
 from hydra_node.session.registry import Rank, register
 from tests.support.events import make_event
-from tests.unit.client.test_sharing import eventually
+from tests.unit.daemon.test_sharing import eventually
 
 
 @pytest.fixture

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.daemon.election import Candidate
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
@@ -18,20 +17,21 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.runner import disk
+from hydra_node.session.election import Candidate
 from hydra_node.session.registry import Rank, processes, register, request_stop
 from tests.support.systems import WINDOWS
 
 
 @pytest.fixture(autouse=True)
 def fast_polls(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("hydra_node.daemon.election.POLL_SECONDS", 0.02)
+    monkeypatch.setattr("hydra_node.session.election.POLL_SECONDS", 0.02)
 
 
 @contextlib.asynccontextmanager
 async def process(folder: Path, rank: Rank) -> AsyncIterator[Candidate]:
     with register(folder, rank) as me:
         candidate = Candidate(folder, me, partial(Host.start, folder))
-        async with candidate.standing():
+        async with candidate.run_election():
             yield candidate
 
 

@@ -4,7 +4,6 @@ import asyncio
 
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import job_title
-from hydra_node.daemon import background
 from hydra_node.errors import HydraError
 from hydra_node.events import (
     Listener,
@@ -45,7 +44,7 @@ async def follow(sponsor: Sponsor, node: Node, report: Listener, number: int, *,
         if not wait:
             if await asyncio.to_thread(validator_stake, client):
                 await sponsor.wait_for_committee(number)
-            await asyncio.to_thread(background.hand_over, node, report, number)
+            await asyncio.to_thread(node.hand_over, report, number)
             return None
         text = f"keep this running until validators have accepted; for its state, run: hydra-node {noun} show {number}"
         if not job.ended_at:

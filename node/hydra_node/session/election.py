@@ -42,7 +42,7 @@ class Candidate:
         self.host: Host | None = None
 
     @contextlib.asynccontextmanager
-    async def standing(self) -> AsyncIterator[None]:
+    async def run_election(self) -> AsyncIterator[None]:
         """Run the node whenever it is this process's turn. A stop request cancels the calling task.
 
         With the rank EXCLUSIVE, `host` is set on entry and never changes.
