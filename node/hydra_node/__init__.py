@@ -32,14 +32,12 @@ from hydra_node.system import extras
 if TYPE_CHECKING:
     from hydra_node import events as events
     from hydra_node.client.campaigns import Campaign as Campaign
-    from hydra_node.client.campaigns import CampaignStatus as CampaignStatus
     from hydra_node.client.client import Client as Client
     from hydra_node.client.datasets import Dataset as Dataset
     from hydra_node.client.jobs import Job as Job
     from hydra_node.client.jobs import JobStatus as JobStatus
     from hydra_node.client.storage import Storage as Storage
     from hydra_node.client.submissions import Submission as Submission
-    from hydra_node.client.submissions import SubmissionStatus as SubmissionStatus
     from hydra_node.client.volunteer import Volunteer as Volunteer
     from hydra_node.client.volunteer import VolunteerStatus as VolunteerStatus
     from hydra_node.compute.exact.seeding import seeded as seeded
@@ -60,8 +58,10 @@ if TYPE_CHECKING:
     from hydra_node.models.builtin import classify as classify
     from hydra_node.models.options import TrainingOptions as TrainingOptions
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
+    from hydra_node.roles.contributor.status import SubmissionStatus as SubmissionStatus
     from hydra_node.roles.participant.account import Balance as Balance
     from hydra_node.roles.participant.account import Transaction as Transaction
+    from hydra_node.roles.participant.campaign_status import CampaignStatus as CampaignStatus
     from hydra_node.roles.participant.diagnosis import Finding as Finding
     from hydra_node.roles.participant.listing import Summary as Summary
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
@@ -84,7 +84,7 @@ _MODULES = {
     "Campaign": "client.campaigns",
     "CampaignInvitation": "protocol.campaigns.invitations",
     "CampaignRequest": "roles.sponsor.campaigns.request",
-    "CampaignStatus": "client.campaigns",
+    "CampaignStatus": "roles.participant.campaign_status",
     "Client": "client.client",
     "Config": "session.config",
     "Dataset": "client.datasets",
@@ -110,7 +110,7 @@ _MODULES = {
     "SgdSpec": "compute.spec",
     "Storage": "client.storage",
     "Submission": "client.submissions",
-    "SubmissionStatus": "client.submissions",
+    "SubmissionStatus": "roles.contributor.status",
     "Summary": "roles.participant.listing",
     "Swarm": "swarm.member",
     "SwarmJob": "swarm.job",

@@ -24,9 +24,9 @@ from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.paths import ROOT
 from tests.support.submissions import read_items
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import OFFER, PASSWORD, TERMS, World, digits_files, quiet
 
 FLAGS = ["--no-sandbox", "--disable-gpu", "--disable-background-networking"]

@@ -20,19 +20,19 @@ from hydra_node.cli.console.options import (
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
-from hydra_node.client import datasets
-from hydra_node.client.escrow import appeal_round
 from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
-from hydra_node.roles.sponsor import names
+from hydra_node.roles.contributor.workflow import warn_of_languages
+from hydra_node.roles.participant import datasets
+from hydra_node.roles.participant.escrow import appeal_round
+from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.campaigns.reference import (
     load_located,
     locate_models,
     note_duplicates,
     note_unchecked,
     note_wants,
-    warn_of_languages,
 )
 from hydra_node.session.node import Node
 from hydra_validator import api

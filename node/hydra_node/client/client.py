@@ -30,16 +30,17 @@ if TYPE_CHECKING:
     from hydra_node.client.datasets import Dataset
     from hydra_node.client.jobs import Job
     from hydra_node.client.storage import Storage
-    from hydra_node.client.submissions import Submission, SubmissionStatus
+    from hydra_node.client.submissions import Submission
     from hydra_node.client.volunteer import Volunteer
     from hydra_node.compute.engine.workload import TrainingWorkload
     from hydra_node.datasets.readers import ReadOptions
     from hydra_node.devnet.network import Devnet
+    from hydra_node.roles.contributor.status import SubmissionStatus
     from hydra_node.roles.participant.diagnosis import Finding
+    from hydra_node.roles.sponsor.campaigns.names import Source
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
     from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
     from hydra_node.roles.sponsor.jobs.request import JobRequest
-    from hydra_node.roles.sponsor.names import Source
 
 RoleName = Literal["trainer", "validator"]
 Profile = Literal["public", "testnet", "devnet"]
@@ -389,7 +390,7 @@ class Client:
 
     def submissions(self) -> list[SubmissionStatus]:
         """List the wallet's submissions. This needs no password."""
-        from hydra_node.client.submissions import statuses
+        from hydra_node.roles.contributor.status import statuses
 
         return statuses(self.session)
 
@@ -401,10 +402,12 @@ class Client:
 
         Peers can read the dataset while the wallet's node runs.
         """
-        from hydra_node.client import datasets
+        from hydra_node.client.datasets import Dataset
         from hydra_node.datasets.readers import ReadOptions
+        from hydra_node.roles.participant import datasets
 
-        return datasets.create(self.session, self._resolve(source), columns or ReadOptions(), license_name)
+        cid = datasets.create(self.session, self._resolve(source), columns or ReadOptions(), license_name)
+        return Dataset(self.session, cid)
 
     def dataset(self, cid: str) -> Dataset:
         """Return the dataset with this CID, without fetching it. "campaign:N" waits for that campaign's dataset."""
@@ -413,6 +416,6 @@ class Client:
         return Dataset(self.session, self._resolve(cid))
 
     def _resolve(self, source: Source) -> str:
-        from hydra_node.roles.sponsor import names
+        from hydra_node.roles.sponsor.campaigns import names
 
         return names.resolve(self.session, source)

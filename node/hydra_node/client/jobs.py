@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind
-from hydra_node.client.escrow import Escrowed, EscrowStatus
+from hydra_node.client.escrow import Escrowed
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError, InvalidOptionError, UnsupportedModelError
@@ -25,10 +25,11 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor.following import resume
 from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import evaluations, records, wording
+from hydra_node.roles.sponsor.jobs.follow import resume
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
 from hydra_node.system import extras
@@ -69,12 +70,10 @@ class JobStatus(EscrowStatus):
 class Job(Escrowed["Job"]):
     """A training job. Get one from `Client.create_job` or `Client.job`. `wait` returns the job once it is settled."""
 
-    KIND = Kind.TRAINING
-
     def status(self) -> JobStatus:
         """Return the job's current state, from the chain and from peers."""
         client, number = self._session.reader, self.number
-        escrow = self._escrow_fields()
+        escrow = escrow_fields(client, number)
         terms = client.training.terms(number)
         head = head_of(client.history, number)
         accusations = client.history.find(Accused, job_id=number)

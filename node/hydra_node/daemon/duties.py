@@ -29,7 +29,7 @@ from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job import NoModelError, pin_model
 from hydra_node.roles.contributor.submit import reveal_due
-from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
+from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
 from hydra_node.session.registry import Rank, processes
@@ -225,9 +225,10 @@ class Duties:
             with contextlib.suppress(NoModelError):
                 log.info("job %d: pinned the model %s", duty.job, await pin_model(client, host.ipfs, duty.job))
         else:
-            sponsor = Sponsor(host, client, lambda event: log.info("job %d: %s", duty.job, event))
             with contextlib.suppress(CampaignFailedError):
-                await sponsor.build_dataset(duty.job, self._config)
+                await build_dataset(
+                    client, host, duty.job, self._config, lambda event: log.info("job %d: %s", duty.job, event)
+                )
         if client.sender is not None:
             await asyncio.to_thread(actions.collect, client)
 

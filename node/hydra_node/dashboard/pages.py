@@ -4,7 +4,6 @@ from typing import Any
 
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
-from hydra_node.client.submissions import submission_status
 from hydra_node.client.volunteer import VolunteerStatus
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
@@ -15,6 +14,7 @@ from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.roles.contributor.status import submission_status
 
 MAX_JOBS = 50
 MAX_CAMPAIGNS = 20

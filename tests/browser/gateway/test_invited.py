@@ -17,12 +17,12 @@ from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import parse_wants
-from hydra_node.roles.contributor.admission import key_of, new_link
+from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.roles.sponsor.campaigns.inviting import invite
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.browser import AXE, SCREENSHOTS, Background, accessibility_issues
 from tests.support.chain.committee import form_committee
 from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, quiet, running_world
 
 pytestmark = pytest.mark.slow

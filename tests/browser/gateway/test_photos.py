@@ -29,10 +29,10 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.terms import Offer
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
 from tests.support.data import require_data
 from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow

@@ -21,7 +21,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.daemon import background
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.roles.sponsor import names
+from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_validator.events import ValidatorStarted

@@ -21,12 +21,12 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import LEAST_ROOM
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS
-from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.validator.campaigns import commit_for
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow

@@ -26,13 +26,13 @@ from hydra_node.protocol.claims import reward_tree, settle_bonds
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.admission import commit_authorization
 from hydra_node.roles.contributor.submit import commitment_of
-from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.training.pretrained import save_model
 from tests.support.validator.campaigns import BUDGET, SALT, commit_for, open_campaign
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.tiny_models import TEXTS, random_items
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, quiet, running_world
 

@@ -20,7 +20,6 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
 from hydra_node.roles.contributor.submit import prepare_items
-from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services
@@ -30,6 +29,7 @@ from tests.support.training.pretrained import save_model
 from tests.support.validator.audited_job import FEE, RATE, AuditedJob, audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.coalition import coalition
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.tiny_models import TEXTS, random_items
 from tests.support.validator.validators import HYDRA, WINDOW, World, quiet, running_world
 

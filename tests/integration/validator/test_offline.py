@@ -27,7 +27,6 @@ from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import rendezvous
 from hydra_node.protocol.jobs.job import load, pin_model
 from hydra_node.protocol.settlements import ResultUnavailableError
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.ipfs.server import serving
@@ -35,6 +34,7 @@ from tests.support.submissions import prepare
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.coalition import coalition
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow

@@ -25,11 +25,11 @@ from hydra_node.protocol.campaigns.keyring import KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
 from tests.support.sessions import node_in
 from tests.support.submissions import prepare, read_items
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]

@@ -17,10 +17,10 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
-from hydra_node.roles.sponsor.funding import Sponsor
 from tests.support.chain.committee import stranger_lot
 from tests.support.submissions import prepare, read_items
 from tests.support.validator.digits_campaign import SCHEMA
+from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
 
 BUDGET = OFFER.reward - OFFER.validator_fee

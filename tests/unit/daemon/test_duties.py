@@ -18,7 +18,7 @@ from hydra_node.daemon import duties as module
 from hydra_node.daemon.duties import DEVNET_GRACE_SECONDS, Duties, is_finished
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.roles.sponsor.funding import CampaignFailedError, Sponsor
+from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError
 from hydra_node.session.registry import Rank, register
 from tests.support.events import make_event
 from tests.unit.daemon.test_sharing import eventually
@@ -39,7 +39,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
 async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
     client: MagicMock, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcomes: list[Any]
 ) -> None:
-    monkeypatch.setattr(Sponsor, "build_dataset", build := AsyncMock(side_effect=outcomes))
+    monkeypatch.setattr(module, "build_dataset", build := AsyncMock(side_effect=outcomes))
 
     async def run_until_idle() -> None:
         duties, tasks = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path)), TaskOwner()
@@ -49,7 +49,7 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
 
     for _ in range(2):
         await run_until_idle()
-    assert [call.args for call in build.await_args_list] == [(7, Config(home=tmp_path))] * len(outcomes)
+    assert [call.args[2:4] for call in build.await_args_list] == [(7, Config(home=tmp_path))] * len(outcomes)
 
 
 async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:

@@ -22,7 +22,7 @@ from hydra_node.protocol.campaigns.reading import infer_schema, located_items, t
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
-from hydra_node.roles.contributor.submit import fetch_policy
+from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.session.node import Node
 from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using

@@ -19,8 +19,8 @@ from hydra_node.cli.console.client_options import (
 from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption, PersonalDataOption
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.campaigns import Campaign
-from hydra_node.client.submissions import SubmissionStatus
 from hydra_node.errors import HydraError
+from hydra_node.roles.contributor.status import SubmissionStatus
 from hydra_node.session.node import Node
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]

@@ -1,4 +1,4 @@
 """The contributor, who submits data to a campaign and is paid for the items that validators accept.
 
-It may import `protocol` and the layers below, but no other role. Start at `submit.Submitter.contribute`.
+Start at `workflow.submit`, and then read `submit.Submitter`. Of the other roles, it imports only `participant`.
 """

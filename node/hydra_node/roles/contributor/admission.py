@@ -3,8 +3,6 @@
 A link contains a private key. It never leaves the contributor's device, where it signs the contributor's address.
 """
 
-import re
-import secrets
 from dataclasses import dataclass
 from typing import Any
 
@@ -13,13 +11,10 @@ from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations, promised_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-
-_LINK = re.compile(r"#invite=([0-9]{1,18})-([0-9a-f]{64})\b")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,21 +78,6 @@ def _choose_invitation(
     own = [each for each in known.values() if each.contributor == contributor or each.key == link_key]
     usable = [each for each in own if each.room >= MIN_ITEMS]
     return max(usable, key=lambda each: (each.key == link_key, each.room), default=None)
-
-
-def new_link(campaign: int, gateway: str) -> str:
-    """Return a link with a new secret. Browsers do not send a fragment, so no server or proxy sees it."""
-    return f"{gateway.partition('#')[0]}#invite={campaign}-{secrets.token_hex(32)}"
-
-
-def key_of(link: str, campaign: int) -> Wallet:
-    """Return the key of a link, which may be part of a message. Raises HydraError, which never quotes the link."""
-    match = _LINK.search(link)
-    if match is None:
-        raise HydraError("the invitation is incomplete", expected="the whole link, including the part from #invite=")
-    if int(match[1]) != campaign:
-        raise HydraError(f"the invitation is for campaign {match[1]}, not for campaign {campaign}")
-    return Wallet.from_key(match[2])
 
 
 def redemption_message(client: ChainClient, campaign: int, contributor: str) -> dict[str, Any]:

@@ -41,7 +41,6 @@ from hydra_node.events import (
     SubmissionResumed,
     SubmissionRevealed,
     Topic,
-    WaitingForCommittee,
 )
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
@@ -49,18 +48,17 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.campaigns.documents import campaign_terms, download_policy, download_scores, policy_source
+from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.roles.contributor.admission import Admission, find_admission
+from hydra_node.roles.participant.documents import fetch_policy
+from hydra_node.roles.participant.escrow import wait_for_committee
 
 log = logging.getLogger(__name__)
-
-
-# Pack a submission and commit to it. A contributor's node and a gateway both submit in this way.
 
 
 RevealArgs = tuple[bytes, int, str, bytes, bytes]
@@ -147,9 +145,6 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
     content = keccak(encode(["bytes32", "uint32", *["bytes32"] * 3], [root, count, keccak(text=cid), *hashes]))
     values = [client.deployment.chain_id, client.submissions.address, campaign, contributor, content, salt]
     return keccak(encode(["uint256", "address", "uint256", "address", "bytes32", "bytes32"], values))
-
-
-# The contributor's path: commit, reveal, provide the data until it is scored, and claim the reward.
 
 
 GRACE_SECONDS = 60.0
@@ -462,21 +457,6 @@ class Submitter:
         entry = scores.of(submission)
         accepted, items = len(entry.accepted), len(entry.buckets)
         return Scored(scores.summarize(entry), accepted, items, entry.amount, entry.fault, submission=submission)
-
-
-async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:
-    """Fetch a campaign's policy from peers. Raises HydraError, StorageError or InvalidPolicyError."""
-    await asyncio.to_thread(client.history.refresh)
-    return await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None)
-
-
-async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:
-    """Wait until validators have accepted a job. Raises JobEndedError with their reasons."""
-    job = await asyncio.to_thread(client.escrow.job, job_id)
-    if not job.started_at and not job.ended_at:
-        text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
-        report(WaitingForCommittee(text, job=job_id, until_at=job.form_by))
-    await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")
 
 
 async def repair_content(host: Host, served: Mapping[Cid, bytes]) -> None:

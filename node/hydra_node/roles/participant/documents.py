@@ -1,4 +1,4 @@
-"""Fetch a job's spec or a campaign's policy for display, without waiting long for a peer."""
+"""Fetch a job's spec or a campaign's policy from peers."""
 
 import asyncio
 
@@ -9,9 +9,9 @@ from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.roles.contributor.submit import fetch_policy
 from hydra_node.roles.participant.listing import UNAVAILABLE
 
 FETCH_TIMEOUT = 8.0
@@ -44,3 +44,9 @@ async def fetch_title(client: ChainClient, host: Host, number: int) -> str:
         return job_title(spec) if spec else UNAVAILABLE
     policy = await find_policy(client, host, number)
     return policy.title if policy else UNAVAILABLE
+
+
+async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:
+    """Fetch a campaign's policy from peers. Raises HydraError, StorageError or InvalidPolicyError."""
+    await asyncio.to_thread(client.history.refresh)
+    return await asyncio.to_thread(download_policy, host.ipfs, *policy_source(client.history, campaign), timeout=None)

@@ -21,10 +21,11 @@ from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.main import app
-from hydra_node.client.submissions import submission_status
 from hydra_node.protocol.jobs import registration
+from hydra_node.roles.contributor.status import submission_status
 from hydra_node.roles.participant import account
-from hydra_node.roles.sponsor.following import follow
+from hydra_node.roles.sponsor import escrow
+from hydra_node.roles.sponsor.campaigns.follow import follow
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import quote
 from tests.support.systems import not_on_windows
@@ -45,19 +46,22 @@ def test_times_use_the_local_time_zone() -> None:
     assert format_timestamp(1_800_000_000) == "2027-01-15 03:00:00 EST"
 
 
-def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]) -> None:
+def test_interrupted_sponsor_gets_resume_hint(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     async def scenario() -> None:
         reached = asyncio.Event()
 
-        async def wait_for_committee(_number: int) -> None:
+        async def wait_for_committee(*_: object) -> None:
             reached.set()
             await asyncio.Event().wait()
 
-        sponsor = MagicMock(wait_for_committee=wait_for_committee)
-        sponsor.client.escrow.job(7).kind = Kind.CAMPAIGN
-        sponsor.client.escrow.job(7).ended_at = 0
-        sponsor.client.command = "hydra-node {} --wallet ada".format
-        waiting = asyncio.create_task(follow(sponsor, MagicMock(), Output().report, 7, wait=True))
+        monkeypatch.setattr(escrow, "wait_for_committee", wait_for_committee)
+        session = MagicMock()
+        session.signer.escrow.job(7).kind = Kind.CAMPAIGN
+        session.signer.escrow.job(7).ended_at = 0
+        session.signer.command = "hydra-node {} --wallet ada".format
+        waiting = asyncio.create_task(follow(session, MagicMock(), Output().report, 7, wait=True))
         await reached.wait()
         waiting.cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -65,8 +69,8 @@ def test_interrupted_sponsor_gets_resume_hint(capsys: pytest.CaptureFixture[str]
 
     asyncio.run(scenario())
     serving, interrupted = capsys.readouterr().out.splitlines()
-    assert serving.startswith("keep this running") and serving.endswith("hydra-node campaign show 7")
-    assert interrupted == "resume with: hydra-node campaign wait 7 --wallet ada"
+    assert serving.startswith("keep this running") and serving.endswith("hydra-node job show 7")
+    assert interrupted == "resume with: hydra-node job wait 7 --wallet ada"
 
 
 def test_unstake_reports_the_end_of_unbonding_and_spares_allocated_stake(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,8 +7,8 @@ import pytest
 
 from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.roles.sponsor.campaigns.names import names_in
 from hydra_node.roles.sponsor.jobs.create import job_key
-from hydra_node.roles.sponsor.names import names_in
 from tests.unit.cli.commands.test_help import COMMANDS
 
 CREATE = dict(COMMANDS)["hydra-node", "job", "create"]

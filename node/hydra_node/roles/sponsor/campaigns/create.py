@@ -1,19 +1,24 @@
 """The sponsor's path from a reference set to an open campaign."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from functools import partial
+from pathlib import Path
 
 from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.client import datasets
 from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
-from hydra_node.events import Listener
+from hydra_node.events import (
+    CampaignCreated,
+    Listener,
+)
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy, PinnedModel
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.wants import parse_wants
@@ -29,14 +34,13 @@ from hydra_node.protocol.terms import (
     default_window,
     finality_seconds,
 )
+from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
-from hydra_node.roles.sponsor import names
-from hydra_node.roles.sponsor.campaigns import reference
+from hydra_node.roles.sponsor.campaigns import names, reference
+from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.inviting import invite_once
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
-from hydra_node.roles.sponsor.following import follow, resume
-from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
@@ -105,18 +109,46 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     # Tied to this request, the marks are found again after a crash, and repeating an older request leaves them alone.
     ledger.add_invitees(client.address, marked, key)
 
+    def publish(ipfs: IpfsClient, report: Listener) -> int:
+        pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
+        published = policy.replace(reference=str(ipfs.add(packed)), models=pinned)
+        number = escrow_reward(client, ipfs, published, offer, terms, key=key)
+        report(CampaignCreated(f"campaign {number} is open", campaign=number, reward_wei=offer.reward, job=number))
+        return number
+
     async def open_and_follow(report: Listener) -> int:
-        node = Node(session)
-        async with node.shared(client) as host:
-            sponsor = Sponsor(host, client, report)
-            pinned = {role: await sponsor.add_model(*model) for role, model in models.items()}
-            published = policy.replace(reference=str(await sponsor.add(packed)), models=pinned)
-            number = await sponsor.open_campaign(published, offer, terms, key=key)
+        async with Node(session).shared(client) as host:
+            number = await asyncio.to_thread(publish, host.ipfs, report)
             await asyncio.to_thread(_invite, session, number, key, invited, report)
-            await follow(sponsor, node, report, number, wait=wait)
+            await follow(session, host, report, number, wait=wait)
         return number
 
     return session.run(open_and_follow)
+
+
+def add_model(ipfs: IpfsClient, name: str, files: Mapping[str, Path]) -> PinnedModel:
+    """Add and pin the files of a pretrained model. Blocking."""
+    cids = {file: str(ipfs.add(path.resolve())) for file, path in files.items()}
+    return PinnedModel(name=name, files=cids, size=sum(path.stat().st_size for path in files.values()))
+
+
+def escrow_reward(
+    client: ChainClient,
+    ipfs: IpfsClient,
+    policy: CampaignPolicy,
+    offer: Offer,
+    terms: CampaignTerms,
+    *,
+    key: str | None,
+) -> int:
+    """Open a campaign on chain and return its number. The same idempotency `key` returns the same campaign. Blocking.
+
+    Raises:
+        InvalidTermsError: The terms are inconsistent or underfunded. No funds have moved.
+    """
+    check_campaign(client, offer, terms)
+    policy_cid = ipfs.add(policy.canonical_bytes())
+    return actions.open_job(client, offer.job_terms(policy.digest(), str(policy_cid)), terms, key)
 
 
 def _invite(session: Session, number: int, key: str, named: Sequence[str], report: Listener) -> None:

@@ -1,6 +1,7 @@
 """Invite contributors to a campaign. These functions block."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
@@ -9,6 +10,8 @@ from hydra_node.events import Listener, Note, Notice, Topic
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.campaigns.schedule import has_closed
+from hydra_node.roles.participant.invitation_links import key_of, new_link
+from hydra_node.session.session import Session
 
 _KEYS_PER_TRANSACTION = 100
 
@@ -33,6 +36,19 @@ def invite(
         text = "a stranger has already committed, so new invitations are not paid first, and their bonuses last"
         report(Notice(text, Topic.INVITED_LATE, job=campaign))
     return made
+
+
+def invite_one(
+    session: Session, campaign: int, address: str | None, max_items: int | None, gateway: str
+) -> CampaignInvitation:
+    """Invite an address or, without one, whoever first uses a new link. See `Campaign.invite`."""
+    if address is not None and gateway:
+        raise HydraError("only a link opens a gateway", remedy="leave out the address or the gateway")
+    link = new_link(campaign, gateway) if address is None else ""
+    key = key_of(link, campaign).address if address is None else session.address_of(address)
+    client, report = session.signer, session.report
+    (made,) = invite(client, campaign, [key], report, max_items=max_items, is_link=bool(link))
+    return replace(made, link=link)
 
 
 def invite_once(client: ChainClient, campaign: int, addresses: Sequence[str], report: Listener) -> None:

@@ -2,7 +2,6 @@
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from statistics import mode
 from typing import Any
 
 from numpy.typing import NDArray
@@ -14,7 +13,7 @@ from hydra_node.events import Listener, Notice, Topic
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
-from hydra_node.protocol.campaigns.languages import check_codes, others_among
+from hydra_node.protocol.campaigns.languages import check_codes
 from hydra_node.protocol.campaigns.policy import (
     ADVISED_REFERENCE,
     MIN_REFERENCE,
@@ -22,7 +21,6 @@ from hydra_node.protocol.campaigns.policy import (
     ItemSchema,
     check_roles,
 )
-from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -87,18 +85,6 @@ def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], de
     if thin or further:
         note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
     return abstention
-
-
-def warn_of_languages(note: Note, name: str, found: Sequence[Item], accepted: Sequence[str]) -> None:
-    """Warn a contributor of texts in other languages than a campaign's, which has none unless it collects texts."""
-    if not accepted:
-        return
-    others = others_among([decode_text(item.features) for item in found], accepted)
-    if others:
-        note(
-            f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "
-            f"{mode(others)}. The campaign accepts only {', '.join(accepted)}, so they will probably be rejected"
-        )
 
 
 def note_blind_spots(note: Note, schema: ItemSchema) -> None:

@@ -9,7 +9,7 @@ from hydra_node.roles.participant.account import Amount
 from hydra_node.session.arguments import check_fields, require_type
 
 if TYPE_CHECKING:
-    from hydra_node.roles.sponsor.names import Source
+    from hydra_node.roles.sponsor.campaigns.names import Source
 
 
 CONSENT = "I have the right to share this data, and everyone who appears in it has consented."
@@ -80,7 +80,7 @@ class CampaignRequest:
     request_id: str = ""
 
     def __post_init__(self) -> None:
-        from hydra_node.roles.sponsor.names import Source  # imports pyarrow, which --help should not wait for
+        from hydra_node.roles.sponsor.campaigns.names import Source  # imports pyarrow, which --help should not wait for
 
         require_type("reference", self.reference, Source)
         check_fields(self)

@@ -44,14 +44,13 @@ from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.listing import title_file
-from hydra_node.roles.sponsor import names
+from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
-from hydra_node.roles.sponsor.following import follow, resume
-from hydra_node.roles.sponsor.funding import Sponsor
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.roles.sponsor.jobs import evaluation, training_data
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
 from hydra_node.roles.sponsor.jobs.evaluate import records
+from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.links import Links
 from hydra_node.roles.sponsor.jobs.price import Quote, count_auditors, highest_accepted_stake, parse_reward, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -263,17 +262,18 @@ class JobCreation:
         if self._holdout:
             records.save_holdout(self.session.config.home, spec.digest(), self._holdout)
         async with node.shared(self.session.signer) as host:
-            sponsor = Sponsor(host, self.session.signer, report)
-            number = await sponsor.open_job(
-                spec.canonical_bytes(),
-                spec.digest(),
+            number = await asyncio.to_thread(
+                open_job,
+                self.session.signer,
+                host.ipfs,
+                spec,
                 price.offer,
                 price.terms,
-                spec.global_batch,
                 key=key,
                 trainers=self._trainers,
+                report=report,
             )
-            await follow(sponsor, node, report, number, wait=wait)
+            await follow(self.session, host, report, number, wait=wait)
         return number
 
     @contextlib.contextmanager

@@ -11,15 +11,15 @@ import msgspec
 
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.enums import Kind
-from hydra_node.client.datasets import key_ring
 from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.participant.datasets import key_ring
 from hydra_node.roles.participant.listing import require_job
-from hydra_node.roles.sponsor import names
+from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.jobs.evaluate import records, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from hydra_node.compute.exact.tracing import Loss
     from hydra_node.models.custom import Data
-    from hydra_node.roles.sponsor.names import Source
+    from hydra_node.roles.sponsor.campaigns.names import Source
 
 
 @dataclass(frozen=True, kw_only=True)

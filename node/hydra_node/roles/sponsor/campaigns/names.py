@@ -4,18 +4,27 @@ import re
 from collections.abc import Sequence
 from os import PathLike
 from pathlib import Path
+from typing import Protocol, runtime_checkable
 
 from hydra_node.chain.contracts.lifecycle import current_phase
 from hydra_node.chain.enums import Kind
-from hydra_node.client.campaigns import Campaign
-from hydra_node.client.datasets import Dataset
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE
 from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.roles.participant.campaign_status import campaign_status
 from hydra_node.roles.participant.listing import require_job
+from hydra_node.roles.sponsor.campaigns.follow import resume
 from hydra_node.session.session import Session
 
-Source = str | Path | Campaign | Dataset
+
+@runtime_checkable
+class DataHandle(Protocol):
+    """A `Campaign` or a `Dataset` of the Python API."""
+
+    def as_source(self) -> str: ...
+
+
+Source = str | Path | DataHandle
 """A file or folder, a hub dataset, a CID, "campaign:N", or a handle."""
 
 _CAMPAIGN = "campaign:"
@@ -24,10 +33,8 @@ _CAMPAIGN = "campaign:"
 def name_of(source: object) -> str:
     """Return a source as it would be written on the command line. Raises InvalidOptionError for anything else."""
     match source:
-        case Campaign(number=number):
-            return f"{_CAMPAIGN}{number}"
-        case Dataset(cid=cid):
-            return cid
+        case DataHandle():
+            return source.as_source()
         case str() | PathLike():
             return str(source)
     raise InvalidOptionError(
@@ -52,7 +59,7 @@ def resolve(session: Session, source: Source) -> str:
     require_job(client, number, Kind.CAMPAIGN)
     if not client.escrow.job(number).ended_at:
         session.note(f"waiting for the end of campaign {number}: {current_phase(client, number)}")
-    return Campaign(session, number).wait().cid
+    return str(session.run(lambda report: resume(session, report, number)))
 
 
 def declared_languages(session: Session, reference: Source, schema: ItemSchema, given: Sequence[str]) -> Sequence[str]:
@@ -63,7 +70,7 @@ def declared_languages(session: Session, reference: Source, schema: ItemSchema, 
     number = _campaign_number(reference)
     if given or number is None or schema.modality != "text":
         return given
-    policy = Campaign(session, number).status().policy
+    policy = campaign_status(session, number).policy
     if policy is None:
         raise HydraError(f"no peer says which languages campaign {number} accepted", remedy="pass --language")
     return [code for code in policy.languages if code != NO_LANGUAGE]  # which can be found, but not declared

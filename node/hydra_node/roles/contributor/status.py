@@ -1,0 +1,66 @@
+"""The states of a wallet's submissions, as the chain shows them."""
+
+from dataclasses import dataclass
+
+from hydra_node.chain.contracts.projection import Projection, projection_of
+from hydra_node.chain.enums import SubmissionState
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.protocol.campaigns.schedule import expected_pay_at
+from hydra_node.protocol.campaigns.scores import submission_bit
+from hydra_node.protocol.terms import finality_seconds
+from hydra_node.session.session import Session
+
+
+@dataclass(frozen=True)
+class SubmissionStatus:
+    """Where a submission stands.
+
+    Attributes:
+        state: "committed", "revealed", "settled", "revoked", "missed" if it was not revealed in time, or "unavailable"
+            if validators could not fetch it. A settled one keeps its bond. The chain does not say whether validators
+            could score it; `Submission.wait` returns what they accepted.
+        reveal_until_at: The deadline, while it is still to be revealed.
+        items: Its number of items.
+        claimed_wei: What its contributor has claimed from the campaign.
+        pay_expected_at: By when it should be paid unless somebody appeals, while that can be told.
+    """
+
+    submission: int
+    campaign: int
+    state: str
+    reveal_until_at: int | None
+    items: int
+    claimed_wei: int
+    pay_expected_at: int | None
+
+
+def statuses(session: Session) -> list[SubmissionStatus]:
+    """Return the states of the wallet's submissions."""
+    address = session.address
+    client = session.reader
+    client.history.refresh()
+    projection = projection_of(client.history)
+    now = chain_time(client.rpc)
+    finality = finality_seconds(client)
+    found = []
+    for number, each in projection.submissions.items():
+        if each.contributor == address:
+            state = submission_status(projection, number, now)
+            reveal_until = projection.campaigns[each.job_id].reveal_end if state == "committed" else None
+            claimed = projection.claimed.get((each.job_id, address), 0)
+            is_pending = state in ("committed", "revealed")
+            pay_at = expected_pay_at(client.history, each.job_id, now, finality) if is_pending else None
+            found.append(SubmissionStatus(number, each.job_id, state, reveal_until, each.item_count, claimed, pay_at))
+    return found
+
+
+def submission_status(projection: Projection, submission: int, now: int) -> str:
+    """Return a submission's one-word status at chain time `now`."""
+    found = projection.submissions[submission]
+    if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
+        return "missed"
+    result = projection.rewards.get(found.job_id)
+    if found.state is SubmissionState.REVEALED and result:
+        unavailable = sum(word << 256 * index for index, word in enumerate(result.penalties))
+        return "unavailable" if unavailable & submission_bit(submission) else "settled"
+    return found.state.name.lower()

@@ -1,0 +1,170 @@
+"""Import, export and copy datasets on a wallet's node. A dataset is named by its CID. These functions block."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import TypeVar
+
+from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.datasets import exporting, importing
+from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, load_manifest, locked_entries, save, unseal
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import Table, open_table
+from hydra_node.datasets.sharded import CampaignDataset, open_dataset
+from hydra_node.events import Busy, DatasetCreated, DatasetExported, DatasetRenewed, DatasetUnsealed, Listener
+from hydra_node.ipfs.disk import atomic_create
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
+from hydra_node.protocol.campaigns.keys import KeyExchange
+from hydra_node.protocol.campaigns.scores import ScoredSubmission
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
+
+T = TypeVar("T")
+PULL_TIMEOUT = 3600.0
+KEY_TIMEOUT = 30.0
+"""Timeout for fetching the keys of one submission."""
+
+
+def key_ring(session: Session) -> KeyRing:
+    """Return the keys of the sealed data that the wallet's node may read."""
+    return KeyRing(SecretStore(Node(session).folder / KEYS_FOLDER))
+
+
+@contextmanager
+def scan(session: Session, source: str, columns: ReadOptions, *, publishes: bool) -> Iterator[Table]:
+    """Like `open_table`, also for the CID of a file, a folder or a public dataset."""
+    with ExitStack() as stack:
+        if importing.file_cid(source) or importing.dataset_cid(source):
+            yield with_peers(
+                session,
+                lambda ipfs: stack.enter_context(
+                    importing.scan(ipfs, source, columns, session.note, publishes=publishes)
+                ),
+            )
+        else:
+            yield stack.enter_context(open_table(source, columns, session.note, publishes=publishes))
+
+
+def create(session: Session, source: str, columns: ReadOptions, license_name: str) -> str:
+    """Import data into the node's block store, and return the dataset's CID. See `Client.create_dataset`."""
+
+    def store(ipfs: IpfsClient) -> str:
+        root = importing.file_cid(source)
+        if root:
+            ipfs.pin(root, timeout=PULL_TIMEOUT)
+        cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
+        data = open_dataset(ipfs, cid)
+        text = f"dataset {cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
+        session.report(DatasetCreated(text, str(cid), len(data), data.nbytes))
+        return str(cid)
+
+    return with_peers(session, store)
+
+
+def export(session: Session, dataset: str, path: Path) -> int:
+    """Download a dataset, save it at `path`, and return its number of items. See `Dataset.export`."""
+    if path.suffix.lower() not in ("", ".parquet", ".npz"):
+        raise InvalidDataError(f"cannot write {path}", expected="a folder, or a name that ends in .parquet or .npz")
+    write_file = exporting.export_npz if path.suffix.lower() == ".npz" else exporting.export_parquet
+    cid = Cid.parse(dataset)
+    get_keys = key_ring(session).get_keys
+    if not path.suffix:
+        path.mkdir(exist_ok=True)
+
+    def download(ipfs: IpfsClient) -> Manifest | None:
+        """Pin the dataset, and return its manifest if keys are missing."""
+        data = open_dataset(ipfs, cid)
+        session.report(Busy("waiting for the download"))
+        ipfs.pin(cid, timeout=PULL_TIMEOUT)
+        if isinstance(data, CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):
+            return data.manifest
+        return None
+
+    def write(ipfs: IpfsClient) -> tuple[int, str]:
+        data = open_dataset(ipfs, cid, get_keys=get_keys)
+        write_file(data, temporary)
+        return len(data), "" if path.suffix else exporting.describe(data)
+
+    with atomic_create(path if path.suffix else path / exporting.DATA_FILE) as temporary:
+        locked = with_peers(session, download)
+        if locked:
+            _request_keys(session, locked)
+        count, card = with_peers(session, write)
+    if card:
+        with atomic_create(path / "README.md") as temporary:
+            temporary.write_text(card, encoding="utf-8", newline="\n")
+    session.report(DatasetExported(f"{pluralize(count, 'item')} written to {path}", dataset, count, str(path)))
+    return count
+
+
+def renew(session: Session, dataset: str) -> str:
+    """Copy a campaign's dataset without the revoked submissions, and return the CID of the copy."""
+    client = session.reader
+    client.history.refresh()
+    revoked = {event.submission_id for event in client.history.find(Revoked)}
+
+    def copy(ipfs: IpfsClient) -> str:
+        manifest = load_manifest(ipfs, Cid.parse(dataset))
+        gone = revoked & {entry.submission for entry in manifest.entries}
+        newer = manifest.without(gone) if gone else manifest
+        cid = str(save(ipfs, newer))
+        text = f"dataset {cid}: {pluralize(len(newer), 'item')}, {pluralize(len(gone), 'submission')} removed"
+        session.report(DatasetRenewed(text, cid, len(newer), len(gone)))
+        return cid
+
+    return with_peers(session, copy, client)
+
+
+def publish_decrypted(session: Session, dataset: str) -> str:
+    """Store a decrypted copy of a sealed dataset once the user has agreed, and return the CID of the copy."""
+    session.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
+
+    def decrypt(ipfs: IpfsClient) -> str:
+        public = unseal(ipfs, load_manifest(ipfs, Cid.parse(dataset)), key_ring(session).get_keys)
+        cid = str(save(ipfs, public))
+        session.report(DatasetUnsealed(f"dataset {cid}: {pluralize(len(public), 'item')}", cid, len(public)))
+        return cid
+
+    return with_peers(session, decrypt)
+
+
+def _request_keys(session: Session, manifest: Manifest) -> None:
+    client = session.signer
+
+    async def request(_report: Listener) -> None:
+        async with Node(session).guest(client) as host:
+            await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
+
+    session.run(request)
+
+
+def manifest_entry(submission: ScoredSubmission, event: Revealed) -> ManifestEntry:
+    """Return the part of a campaign's dataset that one submission's accepted items make up."""
+    return ManifestEntry(
+        submission=submission.id,
+        contributor=event.contributor,
+        payload=Cid.parse(event.cid),
+        licence_hash=event.licence_hash,
+        consent_hash=event.consent_hash,
+        accepted=submission.accepted,
+        scores=tuple(submission.buckets[index] for index in submission.accepted),
+    )
+
+
+def with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainClient | None = None) -> T:
+    """Run blocking work on the node's block store, which fetches what it lacks from peers."""
+
+    async def run(_report: Listener) -> T:
+        async with Node(session).guest(client) as host:
+            return await asyncio.to_thread(work, host.ipfs)
+
+    return session.run(run)

@@ -1,0 +1,95 @@
+"""What a sponsor does alike for jobs and campaigns once the reward is in escrow: serve, cancel and get a refund."""
+
+import asyncio
+from contextlib import AbstractContextManager
+
+from hydra_node.chain.contracts import actions, lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import display_name
+from hydra_node.chain.enums import Kind
+from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.errors import HydraError
+from hydra_node.events import (
+    Canceled,
+    Listener,
+    Notice,
+    Refunded,
+    Topic,
+)
+from hydra_node.protocol.terms import validator_stake
+from hydra_node.roles.participant.account import job_name
+from hydra_node.roles.participant.escrow import wait_for_committee
+from hydra_node.session.node import Node
+from hydra_node.session.operation import if_interrupted
+from hydra_node.session.session import Session
+
+
+def resumable(client: ChainClient, number: int, report: Listener) -> AbstractContextManager[None]:
+    """Report the command that resumes a job or campaign, if the enclosed part of a coroutine is canceled."""
+    command = client.command(f"job wait {number}")
+    return if_interrupted(report, Notice(f"resume with: {command}", Topic.INTERRUPTED, job=number))
+
+
+async def serve_inputs(session: Session, number: int, report: Listener, *, wait: bool) -> None:
+    """Return once validators hold the inputs. Unless the caller will `wait` for the end, start a background node."""
+    client = session.signer
+    if not wait:
+        if await asyncio.to_thread(validator_stake, client):
+            await wait_for_replication(client, number, report)
+        await asyncio.to_thread(Node(session).hand_over, report, number)
+        return
+    job = await asyncio.to_thread(client.escrow.job, number)
+    if not job.ended_at:
+        text = f"keep this running until validators have accepted; for its state, run: hydra-node job show {number}"
+        report(Notice(text, Topic.KEEP_RUNNING, job=number))
+    await wait_for_replication(client, number, report)
+
+
+async def wait_for_replication(client: ChainClient, job: int, report: Listener) -> None:
+    """Wait until validators have accepted a job and hold its inputs. Raises JobEndedError with reasons."""
+    await wait_for_committee(client, job, report)
+    state = lifecycle.job_state(client.history, job)
+    if state.ended_at:
+        return
+    if state.kind == Kind.CAMPAIGN:
+        noun, result, command = "campaign", "accepted data", f"campaign wait {job}"
+    else:
+        noun, result, command = "job", "model", f"job export {job} --out FOLDER"
+    text = (
+        f"validators hold the {noun}'s inputs, so you may go offline. The refund is automatic. They keep the "
+        f"{result} for {lifecycle.RETENTION_DAYS} days after the {noun} ends; to get it, run: "
+        + client.command(command)
+    )
+    report(Notice(text, Topic.REPLICATED, job=job))
+
+
+def cancel(session: Session, number: int) -> None:
+    """Cancel a job or campaign once the user has agreed, or end it if it is overdue."""
+    client = session.signer
+    session.confirm(f"Cancel {job_name(client, number)}? Work that has begun is still paid.")
+    client.history.refresh()
+    lifecycle.advance(client, number)
+    job = client.escrow.job(number)
+    if not job.ended_at and not job.cancelled_at:
+        client.settlements.cancel(number)
+        job = client.escrow.job(number)
+    if job.ended_at:
+        refund = collect_refund(client, number)
+        session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
+    else:
+        text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
+        session.report(Canceled(text, job.work_end, job=number))
+
+
+def collect_refund(client: ChainClient, number: int) -> Refunded:
+    """Pay out what an ended job or campaign owes its sponsor, and return the event to report. Blocking."""
+    lifecycle.advance(client, number)
+    job = client.escrow.job(number)
+    name = display_name(job.kind, number)
+    if not job.ended_at:  # a reorganization has undone the end that the caller saw
+        remedy = f"retry when it has, at the latest after {format_timestamp(job.expiry)}"
+        raise HydraError(f"{name} has not ended yet", remedy=remedy)
+    actions.collect(client, job.sponsor)
+    amount = client.escrow.ledger(number).refunded
+    outcome = f"{client.currency.format(amount)} refunded" if amount else "nothing is left to refund"
+    return Refunded(f"{name}: {outcome}", amount, job=number)
