@@ -1,13 +1,25 @@
 """The base class of user-facing errors."""
 
 import re
+from collections.abc import Mapping
+
+# A user's quoted value and a whole command are matched first, so that the flags within them stay as they are.
+_QUOTATION_OR_FLAG = re.compile(
+    r"""
+    (?<!\w) (['"`]) (?:\\.|[^\\])*? \1
+    | \b hydra-(?:node|validator) [ ] [^;\n]*
+    | (?<![^\s(]) --[a-z][a-z-]* (?![\w/-]|\.\w)
+    """,
+    re.VERBOSE,
+)
 
 
 class HydraError(Exception):
     """Base class of all errors that a user can act on.
 
     `str(error)` is "{what}; expected {expected}; {remedy}", omitting empty parts. The CLI prints it and exits with
-    status 2. Each argument is also available as an attribute.
+    status 2. Each argument is also available as an attribute. Write an option as its flag, such as "--max-length":
+    a caller who knows it by another name gets that one, through `respell`.
 
     Args:
         what: What went wrong, including the offending value.
@@ -20,6 +32,16 @@ class HydraError(Exception):
         self.what = what
         self.expected = expected
         self.remedy = remedy
+        self._with_flags: tuple[str, str, str] | None = None
+
+    def respell(self, names: Mapping[str, str]) -> None:
+        """Replace each flag in the message that is a key of `names`. This undoes any earlier call."""
+
+        def spell(found: re.Match[str]) -> str:
+            return f"`{names[found[0]]}`" if found[0] in names else found[0]
+
+        self._with_flags = self._with_flags or (self.what, self.expected, self.remedy)
+        self.what, self.expected, self.remedy = (_QUOTATION_OR_FLAG.sub(spell, part) for part in self._with_flags)
 
     def __str__(self) -> str:
         parts = [self.what]

@@ -14,12 +14,15 @@ import functools
 import inspect
 from collections.abc import Callable
 from concurrent.futures import CancelledError
-from typing import Annotated, Any, TypeVar, get_origin, get_type_hints
+from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import typer
 from typer.core import TyperCommand, TyperOption
 
+from hydra_node.cli.console.flags import FlagsOf, build
 from hydra_node.cli.console.output import stop_spinner
+from hydra_node.errors import HydraError
+from hydra_node.system.options import Options
 
 INTERRUPTED = 130
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -49,6 +52,9 @@ class StrictCommand(TyperCommand):
             return super().invoke(ctx)
         except (KeyboardInterrupt, CancelledError):
             raise SystemExit(INTERRUPTED) from None
+        except HydraError as error:
+            error.respell({})
+            raise
         finally:
             stop_spinner()
 
@@ -78,13 +84,21 @@ def _options_of(group: type[Any]) -> dict[str, inspect.Parameter]:
     }
 
 
+def _flags_of(hint: Any) -> FlagsOf | None:
+    if inspect.isclass(hint) and issubclass(hint, Options):
+        return FlagsOf(hint)
+    return next((each for each in get_args(hint) if isinstance(each, FlagsOf)), None)
+
+
 def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that takes the options of each group in place of the group, and calls `function`."""
     hints = get_type_hints(function, include_extras=True)
     group_options: dict[str, dict[str, inspect.Parameter]] = {}
     parameters: list[inspect.Parameter] = []
     for name, parameter in inspect.signature(function).parameters.items():
-        if dataclasses.is_dataclass(hints[name]):
+        if flags := _flags_of(hints[name]):
+            parameters.extend(flags.parameters())
+        elif dataclasses.is_dataclass(hints[name]):
             group_options[name] = _options_of(hints[name])
             parameters.extend(group_options[name].values())
         else:
@@ -93,6 +107,10 @@ def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(function)
     def expanded(**values: Any) -> Any:
         groups = {}
+        for name, hint in hints.items():
+            if flags := _flags_of(hint):
+                given = flags.given({each.name: values.pop(each.name) for each in flags.options()})
+                groups[name] = build(flags.owner, given) if flags.owner in (hint, *get_args(hint)) else given
         for name, options in group_options.items():
             given = {option: values.pop(option) for option in options}
             groups[name] = hints[name](**given)

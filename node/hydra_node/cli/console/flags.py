@@ -1,0 +1,87 @@
+"""Turns the fields of an `Options` class into Typer's parameters, and their values back into the class."""
+
+import inspect
+import re
+from collections.abc import Collection, Mapping
+from dataclasses import MISSING, dataclass
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from hydra_node.errors import InvalidOptionError
+from hydra_node.system.options import Option, flattened, options_of, python_names
+
+_METAVARS = {int: "N", float: "NUMBER", Path: "PATH", str | int: "AMOUNT"}
+
+
+@dataclass(frozen=True)
+class FlagsOf:
+    """The flags of an `Options` class: all of them, `only` those of some fields, or all `without` some.
+
+    A command's parameter of type `ReadOptions` gets all flags. `Annotated[ReadOptions, FlagsOf(ReadOptions, only=...)]`
+    gets fewer, and `Annotated[dict[str, Any], FlagsOf(Limits)]` receives just the values that the user gave.
+    """
+
+    owner: type
+    only: Collection[str] = ()
+    without: Collection[str] = ()
+
+    def options(self) -> list[Option]:
+        """Return the fields that get a flag, including those of sections."""
+        offered = [each for each in flattened(self.owner) if each.style.offered and each.name not in self.without]
+        return [each for each in offered if each.name in self.only or not self.only]
+
+    def parameters(self) -> list[inspect.Parameter]:
+        """Return a parameter for each flag. Typer only collects text, so that a field checks every caller alike."""
+        flags = {f"`{name}`": flag for flag, name in python_names(self.owner).items()}
+        return [_parameter(option, flags) for option in self.options()]
+
+    def given(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Parse what Typer has collected, and leave out the flags that were not given. Raises InvalidOptionError."""
+        given = {}
+        for option in self.options():
+            match values[option.name]:
+                case bool(is_on):
+                    given[option.name] = option.check(is_on)
+                case str(text):
+                    given[option.name] = option.parse(text)
+                case [_, *_] as texts:
+                    given[option.name] = [option.parse(text) for text in texts]
+        return given
+
+
+def build(owner: type, given: Mapping[str, Any]) -> Any:
+    """Return an instance of an `Options` class, and of its sections, with the `given` fields. Raises HydraError."""
+    options = options_of(owner).values()
+    sections = {each.name: build(each.kind, given) for each in options if each.is_section}
+    missing = [each.flag for each in options if each.default is MISSING and not given.get(each.name)]
+    if missing:
+        raise InvalidOptionError(f"missing {' and '.join(missing)}", remedy="for an example, see --help")
+    return owner(**sections, **{each.name: given[each.name] for each in options if each.name in given})
+
+
+def _parameter(option: Option, flags: Mapping[str, str]) -> inspect.Parameter:
+    sentences = [re.sub(r"`\w+`", lambda name: flags.get(name[0], name[0]), option.help)]
+    if option.allowed:
+        sentences.append(f"{option.allowed.capitalize()}.")
+    if option.default is MISSING:
+        sentences.append("Required.")
+    elif option.default and option.kind is not bool and "Default" not in option.help:
+        default = ", ".join(option.default) if option.is_sequence else str(option.default)
+        sentences.append(f"Default: {default.removesuffix('.')}.")
+
+    collected: Any = str | None
+    if option.kind is bool:
+        collected = bool | None
+    elif option.is_sequence or option.style.repeatable:
+        collected = list[str] | None
+        sentences.append("Repeatable.")
+    declaration = typer.Option(
+        option.style.name or option.flag,
+        help=" ".join(sentences),
+        metavar=None if option.kind is bool else _METAVARS.get(option.kind, "TEXT"),
+        show_default=False,
+    )
+    annotation = Annotated[collected, declaration]
+    return inspect.Parameter(option.name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)

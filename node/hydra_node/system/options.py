@@ -1,0 +1,269 @@
+'''Options that are declared once, as the fields of a frozen dataclass.
+
+    @dataclass(frozen=True, kw_only=True)
+    class TrainingOptions(Options):
+        max_length: Annotated[int | None, Meta(ge=4)] = None
+        """Maximum tokens per sample."""
+
+This field is the Python argument `max_length`, the flag `--max-length` and the key `max-length` of a job file. The
+first paragraph of its docstring is the flag's help. A field whose type is another `Options` class is a section, and
+adds that class's flags. `cli/console/flags.py` turns the fields into a command's flags.
+'''
+
+import ast
+import dataclasses
+import functools
+import inspect
+import itertools
+import math
+import operator
+import sys
+from collections.abc import Collection, Iterator, Mapping, Sequence, Set
+from dataclasses import dataclass
+from enum import Enum
+from numbers import Integral, Number, Real
+from os import PathLike
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Annotated, Any, ForwardRef, Literal, Union, get_args, get_origin
+
+from msgspec import Meta
+
+from hydra_node.errors import HydraError, InvalidOptionError
+
+_ACCEPTED_TYPES: dict[object, Any] = {int: Integral, float: Real, Path: str | PathLike, str | int: str | Number}
+_BOUNDS = {"gt": "above", "ge": "at least", "lt": "below", "le": "at most"}
+_ANSWERS = {"yes": True, "true": True, "no": False, "false": False}
+
+
+@dataclass(frozen=True)
+class Flag:
+    """Annotates a field whose flag differs from the usual one.
+
+    Attributes:
+        name: The flag, if it is not the field's name: "--trainer" for `trainers`, or "--on/--off" for a switch.
+        common: Whether most people need it, so that `--help` lists it first.
+        repeatable: Whether it takes several values although the field's type is not a `Sequence`.
+        in_file: Whether a job file, which may come from somebody else, can set it.
+        offered: Whether there is a flag at all.
+    """
+
+    name: str = ""
+    common: bool = False
+    repeatable: bool = False
+    in_file: bool = True
+    offered: bool = True
+
+
+COMMON = Flag(common=True)
+NO_FLAG = Flag(offered=False)
+
+
+class Options:
+    """The base of a frozen dataclass whose fields are checked however it was made, also by `dataclasses.replace`.
+
+    Equal values get one form: a list becomes a tuple, a NumPy scalar a Python number, and an amount its text.
+    A wrong value raises `InvalidOptionError`.
+    """
+
+    def __post_init__(self) -> None:
+        try:
+            for name, option in options_of(type(self)).items():
+                object.__setattr__(self, name, option.check(getattr(self, name)))
+            self._validate()
+        except HydraError as error:
+            error.respell(python_names(type(self)))
+            raise
+
+    def _validate(self) -> None:
+        """Raise a HydraError if the options break a rule that their annotations cannot express."""
+
+    def changed_flags(self, *names: str) -> list[str]:
+        """Return the flags of the fields that differ from their defaults, among `names` or else among all."""
+        options = options_of(type(self))
+        return [options[name].flag for name in names or options if getattr(self, name) != options[name].default]
+
+
+@dataclass(frozen=True)
+class Option:
+    """One field of an `Options` class, with its annotation taken apart.
+
+    Attributes:
+        kind: The type of one value. A class of your own needs a method `parse(text)` that raises ValueError with what
+            it expected. A type in quotes, which would be slow to import, is not checked.
+    """
+
+    owner: type
+    field: dataclasses.Field[Any]
+    kind: Any
+    is_optional: bool
+    is_sequence: bool
+    bounds: Mapping[str, float]
+    style: Flag
+
+    @property
+    def name(self) -> str:
+        return self.field.name
+
+    @property
+    def flag(self) -> str:
+        return self.style.name.partition("/")[0] or flag_of(self.name)
+
+    @property
+    def default(self) -> Any:
+        """The default value, or `dataclasses.MISSING` if the option is required."""
+        factory = self.field.default_factory
+        return self.field.default if factory is dataclasses.MISSING else factory()
+
+    @property
+    def help(self) -> str:
+        """The first paragraph of the field's docstring, on one line."""
+        declaring = next(each for each in self.owner.__mro__ if self.name in inspect.get_annotations(each))
+        docstring = _field_docstrings(declaring.__module__)[declaring.__name__, self.name]
+        return " ".join(docstring.split("\n\n")[0].split())
+
+    @property
+    def is_section(self) -> bool:
+        return inspect.isclass(self.kind) and issubclass(self.kind, Options)
+
+    @property
+    def is_amount(self) -> bool:
+        """Whether the value is a number of tokens, which only a network's currency can parse."""
+        return bool(self.kind == str | int)
+
+    @property
+    def choices(self) -> dict[str, Any]:
+        """The values of an enum or a `Literal`, by their text."""
+        if inspect.isclass(self.kind) and issubclass(self.kind, Enum):
+            return {each.value: each for each in self.kind}
+        return {each: each for each in get_args(self.kind) if get_origin(self.kind) is Literal}
+
+    @property
+    def allowed(self) -> str:
+        """The choices or the bounds in words, such as "at least 4". Empty if there are none."""
+        if self.choices:
+            return f"one of {', '.join(self.choices)}"
+        return " and ".join(f"{_BOUNDS[relation]} {bound:,}" for relation, bound in self.bounds.items())
+
+    def parse(self, text: str) -> Any:
+        """Return the value of a flag or a setting that is given as text. Raises InvalidOptionError."""
+        value: object = text
+        try:
+            if self.kind is bool:
+                value = _ANSWERS[text.lower()]
+            elif self.kind in (int, float):
+                value = self.kind(text)
+        except (KeyError, ValueError):
+            raise self._invalid(text, {bool: "yes or no", int: "an integer", float: "a number"}[self.kind]) from None
+        return self._check_one(value)
+
+    def check(self, value: Any) -> Any:
+        """Return a Python argument in the form in which the field stores it. Raises InvalidOptionError."""
+        if value is None and self.is_optional:
+            return None
+        if not self.is_sequence:
+            return self._check_one(value)
+        is_single = isinstance(value, str) or not isinstance(value, Collection)
+        items = [self._check_one(each) for each in ([value] if is_single else value)]
+        if isinstance(value, Set):
+            items.sort()  # a set's order differs between runs, so a repeated request would escrow a second reward
+        return tuple(items)
+
+    def _check_one(self, value: Any) -> Any:
+        if isinstance(self.kind, ForwardRef):
+            return value
+        if choices := self.choices:
+            if not isinstance(value, str) or value not in choices:
+                raise self._invalid(value, self.allowed)
+            return choices[value]
+        if isinstance(value, str) and hasattr(self.kind, "parse"):
+            try:
+                return self.kind.parse(value)
+            except ValueError as error:
+                raise self._invalid(value, str(error)) from None
+        if getattr(value, "shape", None) == ():  # a NumPy scalar
+            value = value.item()
+        require_type(self.flag, value, self.kind)
+        if self.kind in (int, float):
+            if not -math.inf < value < math.inf:
+                raise self._invalid(value, "a finite number")
+            if not all(getattr(operator, relation)(value, bound) for relation, bound in self.bounds.items()):
+                raise self._invalid(value, self.allowed)
+        if self.is_amount:
+            return str(value)
+        return self.kind(value) if self.kind in (int, float, Path) else value
+
+    def _invalid(self, value: object, expected: str) -> InvalidOptionError:
+        shown = value[:80] if isinstance(value, str) else value
+        return InvalidOptionError(f"{self.flag} is {shown!r}", expected=expected)
+
+
+@functools.cache
+def options_of(owner: type) -> Mapping[str, Option]:
+    """Return the fields of an `Options` class by name."""
+    return {field.name: _read_annotation(owner, field) for field in dataclasses.fields(owner)}
+
+
+def flattened(owner: type) -> Iterator[Option]:
+    """Yield the fields of an `Options` class, with each section replaced by its own fields."""
+    for option in options_of(owner).values():
+        if option.is_section:
+            yield from flattened(option.kind)
+        else:
+            yield option
+
+
+def flag_of(name: str) -> str:
+    """Return the usual flag of a Python name: "--max-length" for "max_length"."""
+    return "--" + name.replace("_", "-")
+
+
+def python_names(*owners: type) -> dict[str, str]:
+    """Return the field behind each flag of some `Options` classes, for `HydraError.respell`."""
+    return {option.flag: option.name for owner in owners for option in (*options_of(owner).values(), *flattened(owner))}
+
+
+def require_type(name: str, value: object, annotation: Any) -> None:
+    """Raise InvalidOptionError unless an argument fits its annotation. The items of a collection are not checked."""
+    kinds = [get_origin(each) or each for each in _alternatives(annotation)]
+    accepted = _ACCEPTED_TYPES.get(annotation) or tuple(_ACCEPTED_TYPES.get(kind, kind) for kind in kinds)
+    is_stray_bool = isinstance(value, bool) and bool not in kinds  # Python counts True as the integer 1
+    if is_stray_bool or not isinstance(value, accepted):
+        expected = " or ".join(kind.__name__ for kind in kinds).replace("NoneType", "None")
+        raise InvalidOptionError(f"{name} is of type {type(value).__name__}", expected=expected)
+
+
+def _alternatives(annotation: Any) -> tuple[Any, ...]:
+    return get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
+
+
+def _read_annotation(owner: type, field: dataclasses.Field[Any]) -> Option:
+    if isinstance(field.type, str):  # `from __future__ import annotations` would silently turn all checks off
+        raise TypeError(f'the type of {field.name} is a string; to leave it unchecked, write Annotated["...", Flag()]')
+    annotation, *marks = get_args(field.type) if get_origin(field.type) is Annotated else (field.type,)
+    alternatives = _alternatives(annotation)
+    kind = functools.reduce(operator.or_, (each for each in alternatives if each is not NoneType))
+    is_sequence = get_origin(kind) in (Sequence, tuple)
+    meta = next((each for each in marks if isinstance(each, Meta)), Meta())
+    return Option(
+        owner,
+        field,
+        kind=get_args(kind)[0] if is_sequence else kind,
+        is_optional=NoneType in alternatives,
+        is_sequence=is_sequence,
+        bounds={relation: getattr(meta, relation) for relation in _BOUNDS if getattr(meta, relation) is not None},
+        style=next((each for each in marks if isinstance(each, Flag)), Flag()),
+    )
+
+
+@functools.cache
+def _field_docstrings(module: str) -> dict[tuple[str, str], str]:
+    """Return the docstrings in a module by class and field. Python discards them, so they are read from the source."""
+    statements = ast.parse(inspect.getsource(sys.modules[module])).body
+    docstrings = {}
+    for owner in (each for each in statements if isinstance(each, ast.ClassDef)):
+        for pair in itertools.pairwise(owner.body):
+            match pair:
+                case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str(text))):
+                    docstrings[owner.name, name] = text
+    return docstrings
