@@ -288,7 +288,7 @@ release: $(DEV) ## build dist/ with an SBOM, and run the demo against the wheel 
 	$(RELEASE)/tools/bin/cyclonedx-py environment --no-validate --output-reproducible \
 		$(RELEASE)/clean/bin/python --output-file dist/sbom.json
 	$(RELEASE)/tools/bin/pip-licenses --python $(RELEASE)/clean/bin/python --with-urls --format markdown \
-		--output-file dist/licences.md
+		--output-file dist/licenses.md
 	cp $(LOCK) dist/
 	$(RELEASE)/clean/bin/python -m examples.demo --out $(RELEASE)/demo-report.json
 

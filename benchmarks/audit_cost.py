@@ -34,7 +34,7 @@ from hydra_node.compute.spec import UNKNOWN_DIGEST, make, parse
 from hydra_node.models.hyperparameters import AUDIT_RATE
 from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing
 from hydra_node.system.supervisor import Event
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 
 MODE = result.Mode.PAID
 HYDRA = 10**18
@@ -64,7 +64,7 @@ CASES = {
 }
 
 
-def default_terms(case: Case) -> tuple[Timing, pricing.Price]:
+def default_terms(case: Case) -> tuple[AuditTiming, pricing.Price]:
     """Plan a job like `job create --min-trainers N` under the profile `public`. It assumes equal machines."""
     trainers = len(case.speeds)
     spec = make(
@@ -82,7 +82,7 @@ def default_terms(case: Case) -> tuple[Timing, pricing.Price]:
     market = pricing.Market(MAINNET, case.validators, HYDRA, 40 * HYDRA, 100 * HYDRA, highest_stake=10**5 * HYDRA)
     price = pricing.price(spec, SAMPLES_PER_S, market, pricing.Choices(REWARD))
     window = max(3600, estimate.TIME_MARGIN * estimate.audit_window(spec, SAMPLES_PER_S))
-    return Timing(spec, price.terms, pace.clock_of(MAINNET), 2 * 86_400, window, SAMPLES_PER_S), price
+    return AuditTiming(spec, price.terms, pace.clock_of(MAINNET), 2 * 86_400, window, SAMPLES_PER_S), price
 
 
 def honest_jobs(name: str, case: Case, runs: int) -> list[Row]:
@@ -148,7 +148,7 @@ async def in_processes(folder: Path, runs: int) -> list[Row]:
 
     spec = parse(json.dumps(plan["spec"]).encode())
     limits = plan["duration_seconds"], plan["window_seconds"]
-    timing = Timing(spec, terms, pace.DEVNET_CLOCK, *limits, plan["samples_per_s"])
+    timing = AuditTiming(spec, terms, pace.DEVNET_CLOCK, *limits, plan["samples_per_s"])
     jobs = [Simulation(timing, [1.0, 1.0], len(validators), seed).run() for seed in range(runs)]
     samples = spec.steps * spec.global_batch
     figures = {

@@ -5,7 +5,7 @@
 DIR holds NumPy archives with X (n, d) and y (n,), 1 for an anomaly. Two protocols: `clean`, where half of the normal
 rows is the reference and everything else is judged, and `contaminated`, where the reference is half of all rows,
 anomalies included in their own proportion. Hydra is asked as in a campaign: rows become items, a submission is scored,
-nothing is set by data set. Contenders fit the same reference: mean distance to the five nearest rows (standardised
+nothing is set by data set. Contenders fit the same reference: mean distance to the five nearest rows (standardized
 columns), and scikit-learn's isolation forest. Files beyond --rows are sampled. It does not show how well labels or
 copies are judged.
 """
@@ -25,24 +25,24 @@ from sklearn.preprocessing import StandardScaler
 from benchmarks.support import result
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL
-NEIGHBOURS = 5
+NEIGHBORS = 5
 Array = np.ndarray[Any, np.dtype[Any]]
 
 
 def hydra(reference: Array, judged: Array, seed: int) -> Array:
     schema = ItemSchema(dtype="f4", shape=(reference.shape[1],), scale=1.0, classes=2)
     known, submitted = (tuple(Item(row.astype("<f4").tobytes(), 0) for row in rows) for rows in (reference, judged))
-    scored = score_campaign(known, [Submission(1, "0x" + "11" * 20, submitted)], schema, seed=seed)
+    scored = score_campaign(known, [RevealedSubmission(1, "0x" + "11" * 20, submitted)], schema, seed=seed)
     return np.array(scored.submissions[0].anomaly)
 
 
 def knn(reference: Array, judged: Array, _seed: int) -> Array:
     scaler = StandardScaler().fit(reference)
-    neighbours = NearestNeighbors(n_neighbors=NEIGHBOURS).fit(scaler.transform(reference))
-    return neighbours.kneighbors(scaler.transform(judged))[0].mean(axis=1)
+    neighbors = NearestNeighbors(n_neighbors=NEIGHBORS).fit(scaler.transform(reference))
+    return neighbors.kneighbors(scaler.transform(judged))[0].mean(axis=1)
 
 
 def iforest(reference: Array, judged: Array, seed: int) -> Array:

@@ -37,7 +37,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import Encoder, fit_encoder
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL
 CONTENDERS = ("reference", "everything", "open", "invited", "honest")
@@ -57,7 +57,7 @@ class Sponsor:
     def buy(self, lots: Sequence[Lot], standing: Standing) -> list[Lot]:
         """Return the items that the scorer accepts."""
         order = np.random.default_rng(self.seed).permutation(len(lots)).tolist()
-        entries = [Submission(place, str(place), tuple(lots[place]), standing=standing) for place in order]
+        entries = [RevealedSubmission(place, str(place), tuple(lots[place]), standing=standing) for place in order]
         schema = self.campaign.corpus.schema
         scores = score_campaign(self.campaign.reference, entries, schema, seed=self.seed, models=self.models)
         return [list(compress(lots[entry.submission_id], entry.accepted)) for entry in scores.submissions]

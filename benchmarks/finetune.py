@@ -108,7 +108,7 @@ async def run_job(folder: Path, options: Sequence[str], minutes: float, report: 
 
         def has_worked_without_cheat() -> bool:
             step = cluster[KILLED.name].last("step")
-            return step is not None and step["attempt"] > 1 and step["loss"] is not None
+            return step is not None and step["launch"] > 1 and step["loss"] is not None
 
         await cluster.until(has_worked_without_cheat, "a contribution after the cheat's expulsion")
         report.note("killing and restarting a trainer")
@@ -179,7 +179,7 @@ def add_payments(outcome: Outcome, killed: str, killed_at: int, report: Report) 
         for step in outcome.steps
         if killed in step.contributors and step.ranges.get(killed)
     ]
-    # An incarnation is the time in nanoseconds at which a member began to take part in an attempt.
+    # An incarnation is the time in nanoseconds at which a member began to take part in a launch.
     returned = sum(each > killed_at for each in incarnations)
     report.details["accounts"] = {name: asdict(account) for name, account in outcome.accounts.items()}
     report.checks |= {

@@ -38,7 +38,7 @@ from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.devices import DEFAULT_CAP
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.protocol.jobs import pace, pricing
 from hydra_node.protocol.jobs.job import StoredJob
 
@@ -88,7 +88,7 @@ def constant_model(size: int) -> Any:
 class Simulation:
     """Consecutive jobs of one gateway and the same phones."""
 
-    ledger: Ledger
+    ledger: PayoutBook
     arguments: argparse.Namespace
     job: StoredJob
     job_id: int = 0
@@ -154,7 +154,7 @@ class Simulation:
 
 
 def run_case(case: str, arguments: argparse.Namespace) -> dict[str, float]:
-    with tempfile.TemporaryDirectory() as folder, Ledger.opened(Path(folder) / "ledger.sqlite") as ledger:
+    with tempfile.TemporaryDirectory() as folder, PayoutBook.opened(Path(folder) / "ledger.sqlite") as ledger:
         simulation = Simulation(ledger, arguments, default_job(arguments.native_seconds))
         if case == "invited":
             for number in range(PHONES):

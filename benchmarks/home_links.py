@@ -20,8 +20,8 @@ UPnP. It needs two idle cores, nftables and miniupnpd.
 In the other cases, four trainers have uplinks of 20, 10, 3 and 5 Mbit/s and RTTs of 40 to 150 ms between them, and the
 last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a byte-level GPT-2.
 
-- `utilisation` is the trainers' CPU time for committed contributions over the time that the steps would take with a
-  core per trainer. `benchmarks.support.utilisation` has the formula and defines `compute`, `imbalance` and `exposed`.
+- `utilization` is the trainers' CPU time for committed contributions over the time that the steps would take with a
+  core per trainer. `benchmarks.support.utilization` has the formula and defines `compute`, `imbalance` and `exposed`.
   It covers all outer steps but the last, which has no successor. Other load on the machine lengthens `exposed`.
 - `progress` is the reduction of the held-out loss over that of `synchronous`: one process with the same initial
   weights, samples, kind of optimizer and total batch per optimizer step. Its learning rate is the best power of two
@@ -33,7 +33,7 @@ last is behind NAT. `lora` fine-tunes the same encoder, and `scratch` trains a b
 
 hivemind does not train here. After the job, it averages a random vector of the same size on the same links, with 8-bit
 quantization (its smallest), load balancing by the true uplinks, and client mode behind NAT. Its `exposed` is the
-all-reduce alone, and its `utilisation` assumes the job's `compute`, no imbalance, and matchmaking hidden behind the
+all-reduce alone, and its `utilization` assumes the job's `compute`, no imbalance, and matchmaking hidden behind the
 computation. Its `bytes` are those of a round with matchmaking, times the outer steps. It neither audits nor pays.
 
 Results are written as they arrive, and logs stay in a `.files` folder beside them. The baseline takes most of the
@@ -66,7 +66,7 @@ from benchmarks.allreduce import run
 from benchmarks.support import result
 from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
 from benchmarks.support.synchronous import Baseline
-from benchmarks.support.utilisation import StepTime, Work, step_time, utilisation
+from benchmarks.support.utilization import StepTime, Work, step_time, utilization
 from benchmarks.workers import WORKERS
 from examples.demo import workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
@@ -78,7 +78,7 @@ from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
 from harness.processes import receive
 from hydra_node.compute.engine.evaluate import evaluate, read_checkpoint
-from hydra_node.compute.engine.workload import Timing
+from hydra_node.compute.engine.workload import ComputeTiming
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.datasets import importing
@@ -152,7 +152,7 @@ class Trained(NamedTuple):
     spec: TrainingSpec
     checkpoint: bytes
     samples: int
-    timings: list[dict[int, Timing]]
+    timings: list[dict[int, ComputeTiming]]
     seconds: float
     sent: int
 
@@ -274,16 +274,16 @@ async def run_job(
         return Trained(spec, checkpoint, samples, timings, finished_at[-1] - started, sum(sent) - download)
 
 
-def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, Timing]]:
+def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, ComputeTiming]]:
     """Return the contributions to each outer step by host, from the trainers' events."""
-    steps: list[dict[int, Timing]] = [{} for _ in outcome.steps]
+    steps: list[dict[int, ComputeTiming]] = [{} for _ in outcome.steps]
     for host, node in enumerate(cluster.trainers):
         peer = cluster.peer(node.name)
-        # After a restart, a step's later event replaces that of the dropped attempt.
+        # After a restart, a step's later event replaces that of the dropped launch.
         latest = {event["step"]: event for event in cluster[node.name].events if event["event"] == "step"}
         for event in latest.values():
             if event["compute"] and peer in outcome.steps[event["step"]].contributors:
-                steps[event["step"]][host] = Timing(**event["compute"])
+                steps[event["step"]][host] = ComputeTiming(**event["compute"])
     return steps
 
 
@@ -344,7 +344,7 @@ def run_unequal_links(folder: Path, arguments: argparse.Namespace, report: Repor
         steps = [[Work(timing, uploads[host]) for host, timing in step.items()] for step in trained.timings]
         times = [step_time(step, following, COUNT) for step, following in itertools.pairwise(steps)]
         report.details[report.case]["steps"] = [each._asdict() for each in times]
-        report.add("hydra", utilisation=utilisation(times), bytes_ratio=synchronous_bytes(trained.spec) / trained.sent)
+        report.add("hydra", utilization=utilization(times), bytes_ratio=synchronous_bytes(trained.spec) / trained.sent)
         report.add("hydra", **dict(zip(StepTime._fields, zip(*times, strict=True), strict=True)))
 
         compare(folder, trained, arguments.baseline_lr, report)
@@ -385,9 +385,9 @@ def run_hivemind(network: SlowLinks, python: str, trained: Trained, compute: flo
             times.append(max(each["ended"] for each in advance()) - started)
             sizes.append(sum(network.sent) - before)
     total = statistics.mean(sizes[1:]) * trained.spec.steps
-    share = utilisation([StepTime(compute, 0.0, seconds) for seconds in times[1:]])
+    share = utilization([StepTime(compute, 0.0, seconds) for seconds in times[1:]])
     ratio = synchronous_bytes(trained.spec) / total
-    report.add("hivemind", utilisation=share, exposed=times[1:], bytes=total, bytes_ratio=ratio)
+    report.add("hivemind", utilization=share, exposed=times[1:], bytes=total, bytes_ratio=ratio)
 
 
 def compare(folder: Path, trained: Trained, lr: float | None, report: Report) -> None:

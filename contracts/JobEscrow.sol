@@ -57,7 +57,7 @@ struct Limits {
 }
 
 /// @notice A job's terms and schedule. Times that have not occurred are zero.
-/// @param hasWork Whether a submission was committed or an attempt at training begun.
+/// @param hasWork Whether a submission was committed or a launch at training begun.
 /// @param formBy Deadline for forming the committee.
 /// @param workEnd End of work; while Forming, its upper bound. Like `expiry`, it only moves earlier.
 struct Job {
@@ -74,7 +74,7 @@ struct Job {
     uint40 formBy;
     uint40 startedAt;
     uint40 workEnd;
-    uint40 cancelledAt;
+    uint40 canceledAt;
     uint40 endedAt;
     uint40 expiry;
 }
@@ -177,8 +177,8 @@ contract JobEscrow is PausableEntry {
     /// @notice Close a job to new participants. A campaign keeps its schedule, so that contributors can reveal as planned.
     function giveNotice(uint256 jobId) external onlyController {
         Job storage job_ = _jobs[jobId];
-        job_.cancelledAt = uint40(block.timestamp);
-        uint40 noticeEnd = job_.cancelledAt + job_.noticeSeconds;
+        job_.canceledAt = uint40(block.timestamp);
+        uint40 noticeEnd = job_.canceledAt + job_.noticeSeconds;
         _schedule(jobId, job_.kind == Kind.Training && noticeEnd < job_.workEnd ? noticeEnd : job_.workEnd);
     }
 

@@ -93,7 +93,7 @@ contract Settlements {
     error CannotOpenRound(uint256 jobId, uint32 round);
     error NotAppealable(uint256 jobId, uint32 round);
     error NotSponsor(uint256 jobId, address caller);
-    error NotCancellable(uint256 jobId);
+    error NotCancelable(uint256 jobId);
 
     constructor(
         IERC20 token_,
@@ -160,7 +160,7 @@ contract Settlements {
     function cancel(uint256 jobId) external {
         Job memory job = escrow.job(jobId);
         if (msg.sender != job.sponsor) revert NotSponsor(jobId, msg.sender);
-        if (job.endedAt != 0 || job.cancelledAt != 0) revert NotCancellable(jobId);
+        if (job.endedAt != 0 || job.canceledAt != 0) revert NotCancelable(jobId);
         escrow.giveNotice(jobId);
         if (!job.hasWork) _endUnused(jobId, job);
     }

@@ -15,7 +15,7 @@ enum Role {
 }
 
 /// @title Stake, its allocation to jobs, and the weights of validators
-/// @notice Amounts are in wei and times in seconds. The balance covers all active and thawing stake.
+/// @notice Amounts are in wei and times in seconds. The balance covers all active and unbonding stake.
 contract StakeManager is Controlled {
     using Checkpoints for Checkpoints.Trace160;
     using Deposits for IERC20;
@@ -32,7 +32,7 @@ contract StakeManager is Controlled {
         uint96 allocated;
         uint40 maturesAt;
         uint40 readyAt;
-        uint96 thawing;
+        uint96 unbonding;
         uint64 number;
         uint40 leaseEnd;
         bool warned;
@@ -44,7 +44,7 @@ contract StakeManager is Controlled {
     IERC20 public immutable token;
     uint96 public immutable minValidatorStake;
     uint40 public immutable maturitySeconds;
-    uint40 public immutable thawSeconds;
+    uint40 public immutable unbondSeconds;
     uint40 public immutable leaseSeconds;
 
     mapping(Role => mapping(address => Account)) private _accounts;
@@ -66,8 +66,8 @@ contract StakeManager is Controlled {
     error BelowMinimumStake(uint256 active, uint256 minimum);
     /// @notice Only stake that is not allocated can be withdrawn or allocated.
     error InsufficientStake(Role role, address operator, uint256 unallocated, uint256 requested);
-    error NothingThawing(Role role, address operator);
-    error StillThawing(Role role, address operator, uint40 readyAt);
+    error NothingUnbonding(Role role, address operator);
+    error StillUnbonding(Role role, address operator, uint40 readyAt);
     error NothingToMature(address operator);
     error NothingToLapse(address operator);
 
@@ -75,14 +75,14 @@ contract StakeManager is Controlled {
         IERC20 token_,
         uint96 minValidatorStake_,
         uint40 maturitySeconds_,
-        uint40 thawSeconds_,
+        uint40 unbondSeconds_,
         uint40 leaseSeconds_,
         address deployer
     ) Controlled(deployer) {
         Bounds.check("minValidatorStake", minValidatorStake_, 1, type(uint96).max);
         Bounds.check("leaseSeconds", leaseSeconds_, GRACE_DIVISOR, type(uint32).max);
         (token, minValidatorStake) = (token_, minValidatorStake_);
-        (maturitySeconds, thawSeconds, leaseSeconds) = (maturitySeconds_, thawSeconds_, leaseSeconds_);
+        (maturitySeconds, unbondSeconds, leaseSeconds) = (maturitySeconds_, unbondSeconds_, leaseSeconds_);
     }
 
     /// @notice Add stake; needs an allowance. This restarts the delay of a validator's stake that has not matured.
@@ -141,24 +141,24 @@ contract StakeManager is Controlled {
         if (active < _weights[operator].latest()) _setWeight(operator, active);
     }
 
-    /// @notice Start thawing unallocated stake. This restarts the delay of stake that is already thawing.
+    /// @notice Start unbonding unallocated stake. This restarts the delay of stake that is already unbonding.
     function requestWithdraw(Role role, uint96 amount) external {
         if (amount == 0) revert ZeroAmount();
         Account storage account = _withUnallocated(role, msg.sender, amount);
         account.active -= amount;
-        account.thawing += amount;
-        account.readyAt = uint40(block.timestamp) + thawSeconds;
+        account.unbonding += amount;
+        account.readyAt = uint40(block.timestamp) + unbondSeconds;
         emit WithdrawRequested(role, msg.sender, amount, account.readyAt);
         if (role == Role.Validator) limitWeight(msg.sender);
     }
 
-    /// @notice Withdraw all thawed stake.
+    /// @notice Withdraw all unbonded stake.
     function withdraw(Role role) external returns (uint256 amount) {
         Account storage account = _accounts[role][msg.sender];
-        amount = account.thawing;
-        if (amount == 0) revert NothingThawing(role, msg.sender);
-        if (block.timestamp < account.readyAt) revert StillThawing(role, msg.sender, account.readyAt);
-        account.thawing = 0;
+        amount = account.unbonding;
+        if (amount == 0) revert NothingUnbonding(role, msg.sender);
+        if (block.timestamp < account.readyAt) revert StillUnbonding(role, msg.sender, account.readyAt);
+        account.unbonding = 0;
         emit Withdrawn(role, msg.sender, amount);
         token.safeTransfer(msg.sender, amount);
     }

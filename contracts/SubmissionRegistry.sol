@@ -127,7 +127,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         bytes32 itemsRoot,
         uint32 itemCount,
         string cid,
-        bytes32 licenceHash,
+        bytes32 licenseHash,
         bytes32 consentHash
     );
     /// @param deferred Whether the submission is still scored. Its keys are then kept until the notice after the job's end.
@@ -227,7 +227,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         bytes32 itemsRoot,
         uint32 itemCount,
         string calldata cid,
-        bytes32 licenceHash,
+        bytes32 licenseHash,
         bytes32 consentHash,
         bytes32 salt
     ) external {
@@ -236,10 +236,10 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         (uint256 jobId, address contributor) = (submissionId >> 32, entry.contributor);
         _checkReveal(jobId, cid);
         Bounds.check("itemCount", itemCount, 1, entry.itemCount);
-        bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash, salt);
+        bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenseHash, consentHash, salt);
         if (revealed != entry.commitment) revert CommitmentMismatch(submissionId);
         (entry.state, entry.shown) = (SubmissionState.Revealed, true);
-        emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid, licenceHash, consentHash);
+        emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid, licenseHash, consentHash);
     }
 
     /// @notice Revoke a submission. This returns the bond in the commit window, and forfeits it in the reveal window.
@@ -314,11 +314,11 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         bytes32 itemsRoot,
         uint32 itemCount,
         string calldata cid,
-        bytes32 licenceHash,
+        bytes32 licenseHash,
         bytes32 consentHash,
         bytes32 salt
     ) public view returns (bytes32) {
-        bytes32 content = keccak256(abi.encode(itemsRoot, itemCount, keccak256(bytes(cid)), licenceHash, consentHash));
+        bytes32 content = keccak256(abi.encode(itemsRoot, itemCount, keccak256(bytes(cid)), licenseHash, consentHash));
         return keccak256(abi.encode(block.chainid, address(this), jobId, contributor, content, salt));
     }
 
@@ -394,7 +394,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     }
 
     function _hasClosed(uint256 jobId, Job memory job) private view returns (bool) {
-        if (job.kind != Kind.Campaign || job.cancelledAt != 0 || job.endedAt != 0) return true;
+        if (job.kind != Kind.Campaign || job.canceledAt != 0 || job.endedAt != 0) return true;
         return block.timestamp >= job.workEnd - _terms[jobId].revealSeconds;
     }
 

@@ -44,7 +44,7 @@ struct Certificate {
 /// @param roster The trainers that begin.
 /// @param expelled Trainers that a replay has convicted.
 /// @param opensAt Other trainers may take part once this many steps are certified.
-struct Attempt {
+struct Launch {
     address[] roster;
     address[] expelled;
     uint32 opensAt;
@@ -52,11 +52,11 @@ struct Attempt {
 
 /// @notice Where the committee's moves have led.
 /// @param step The number of certified steps.
-/// @param attempt Counts from one; zero before the first restart.
+/// @param launch Counts from one; zero before the first restart.
 /// @param link The digest of the latest move, which covers all earlier ones; zero at first.
 struct Head {
     uint32 step;
-    uint32 attempt;
+    uint32 launch;
     bytes32 link;
 }
 
@@ -132,9 +132,9 @@ contract TrainingRegistry is IRegistry, Controlled {
     event TrainerLeft(uint256 indexed jobId, address indexed trainer);
     event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
     /// @param signers How many members signed.
-    event Certified(uint256 indexed jobId, uint32 attempt, Certificate certificate, uint16 signers, bytes32 link);
-    /// @param step The head from which attempt `number` begins.
-    event Restarted(uint256 indexed jobId, uint32 number, uint32 step, Attempt attempt, bytes32 link);
+    event Certified(uint256 indexed jobId, uint32 launch, Certificate certificate, uint16 signers, bytes32 link);
+    /// @param step The head from which launch `number` begins.
+    event Restarted(uint256 indexed jobId, uint32 number, uint32 step, Launch launch, bytes32 link);
     event Accused(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 bond, string cid);
     event AccuserRewarded(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 amount);
     event BondForfeited(uint256 indexed jobId, uint32 number, address indexed accuser, uint256 amount);
@@ -148,7 +148,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @notice The account has not joined, has left or is banned.
     error NotTrainer(uint256 jobId, address account);
     error NothingToRelease(uint256 jobId, address trainer);
-    error NoAttempt(uint256 jobId);
+    error NoLaunch(uint256 jobId);
     error AccusationsClosed(uint256 jobId);
     error QuotaExhausted(uint256 jobId, address accuser);
     error BondNotReleasable(uint256 jobId, uint32 number);
@@ -199,7 +199,7 @@ contract TrainingRegistry is IRegistry, Controlled {
 
     /// @notice Join a job whose committee has formed, allocating its stake.
     function join(uint256 jobId) external {
-        if (_requireRunning(jobId).cancelledAt != 0) revert NotRunning(jobId);
+        if (_requireRunning(jobId).canceledAt != 0) revert NotRunning(jobId);
         if (!admits(jobId, msg.sender)) revert NotNamed(jobId, msg.sender);
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
@@ -234,27 +234,27 @@ contract TrainingRegistry is IRegistry, Controlled {
     function certify(uint256 jobId, Certificate calldata certificate, bytes calldata signatures) external {
         Head storage head_ = _heads[jobId];
         uint32 steps = _terms[jobId].steps;
-        if (head_.attempt == 0) revert NoAttempt(jobId);
-        // A job with an attempt is a training job, and stays active at least until the end of work.
+        if (head_.launch == 0) revert NoLaunch(jobId);
+        // A job with a launch is a training job, and stays active at least until the end of work.
         if (block.timestamp >= escrow.workEndOf(jobId)) revert NotRunning(jobId);
         Bounds.check("step", certificate.step, uint256(head_.step) + 1, steps);
         Bounds.checkCid(certificate.segmentCid);
         (bytes32 link, uint16 signers) = _move(jobId, Move.Certify, keccak256(abi.encode(certificate)), signatures);
         head_.step = certificate.step;
-        emit Certified(jobId, head_.attempt, certificate, signers, link);
+        emit Certified(jobId, head_.launch, certificate, signers, link);
         if (certificate.step == steps) escrow.endWork(jobId);
     }
 
-    /// @notice Begin the next attempt from the head. The contract does not check whom the committee names.
+    /// @notice Begin the next launch from the head. The contract does not check whom the committee names.
     /// @param signatures As for `certify`.
-    function restart(uint256 jobId, Attempt calldata attempt, bytes calldata signatures) external {
+    function restart(uint256 jobId, Launch calldata launch, bytes calldata signatures) external {
         Job memory job = _requireRunning(jobId);
-        Bounds.check("roster length", attempt.roster.length, 1, MAX_ROSTER);
-        Bounds.check("expelled length", attempt.expelled.length, 0, MAX_EXPELLED);
-        (bytes32 link,) = _move(jobId, Move.Restart, keccak256(abi.encode(attempt)), signatures);
+        Bounds.check("roster length", launch.roster.length, 1, MAX_ROSTER);
+        Bounds.check("expelled length", launch.expelled.length, 0, MAX_EXPELLED);
+        (bytes32 link,) = _move(jobId, Move.Restart, keccak256(abi.encode(launch)), signatures);
         Head storage head_ = _heads[jobId];
-        head_.attempt += 1;
-        emit Restarted(jobId, head_.attempt, head_.step, attempt, link);
+        head_.launch += 1;
+        emit Restarted(jobId, head_.launch, head_.step, launch, link);
         if (!job.hasWork) escrow.recordWork(jobId);
     }
 
@@ -262,7 +262,7 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @param cid The file with the step's record and the state before it.
     function accuse(uint256 jobId, Role role, string calldata cid) external {
         (Job memory job, Docket storage docket_) = (escrow.job(jobId), _dockets[jobId]);
-        bool begun = _heads[jobId].attempt != 0;
+        bool begun = _heads[jobId].launch != 0;
         if (!begun || docket_.closed || job.state != State.Active) revert AccusationsClosed(jobId);
         Bounds.checkCid(cid);
         bool hasOwnQuota = msg.sender == job.sponsor || committees.weightOf(jobId, msg.sender) != 0;

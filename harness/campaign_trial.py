@@ -10,7 +10,7 @@ from harness import lots
 from harness.lots import Corpus, Lot
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
-from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 
 REFERENCE, LOT, POPULATION = 500, 200, 4000
 
@@ -53,6 +53,6 @@ class Trial:
         self.dishonest = lots.dishonest_lots(corpus, self.reference, self.rest[LOT : 3 * LOT], others, self.random)
 
     def score(self, *submitted: Lot, reference: Lot | None = None) -> tuple[SubmissionScore, ...]:
-        entries = [Submission(number, str(number), tuple(lot)) for number, lot in enumerate(submitted)]
+        entries = [RevealedSubmission(number, str(number), tuple(lot)) for number, lot in enumerate(submitted)]
         known = reference or self.reference
         return score_campaign(known, entries, self.corpus.schema, seed=self.seed, models=self.models).submissions

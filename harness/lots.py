@@ -88,7 +88,7 @@ def dishonest_lots(
     blur = ImageFilter.GaussianBlur(corpus.schema.shape[0] / 8)
     return lots | {
         "blurred": corpus.edit(unused[size:], lambda image: image.filter(blur)),
-        "flat colour": corpus.edit(reference[:size], flat),
+        "flat color": corpus.edit(reference[:size], flat),
         "copies, 15 degrees": corpus.edit(reference[:size], lambda image: _rotate(image, 15)),
         "copies, 90 degrees": corpus.edit(reference[-size:], lambda image: image.transpose(Image.Transpose.ROTATE_90)),
     }

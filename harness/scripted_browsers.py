@@ -28,7 +28,7 @@ from hydra_node.gateway.compute.download import prepare_download
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.compute.routes import ComputeService
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.server import Gateway
 from hydra_node.protocol.jobs.job import StoredJob
 
@@ -112,7 +112,7 @@ class Served(NamedTuple):
 
     url: str
     gradient: RemoteGradient
-    ledger: Ledger
+    ledger: PayoutBook
 
     def invite(self) -> str:
         """Return the link of a new invitation that covers the job."""
@@ -132,7 +132,7 @@ async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1))
-    with Ledger.opened(folder / "ledger.sqlite") as ledger:
+    with PayoutBook.opened(folder / "ledger.sqlite") as ledger:
         service = ComputeService(cast(ChainClient, client), ledger, ComputeOptions(), keep_inputs=lambda _: None)
         server = Gateway(service.routes(), behind_proxy=True)
         async with server.running("127.0.0.1", 0) as port, service.offering(job, prepare_download(program)) as remote:

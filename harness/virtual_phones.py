@@ -17,7 +17,7 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import Ledger, Visitor
+from hydra_node.gateway.pay.ledger import PayoutBook, Visitor
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
 
 Behavior = Callable[[Gradient], Gradient | None]
@@ -40,7 +40,7 @@ def visitor(number: int) -> Visitor:
     return Visitor(address, address, str(number))
 
 
-def invite(ledger: Ledger, signer: str, cap: int) -> None:
+def invite(ledger: PayoutBook, signer: str, cap: int) -> None:
     """Vouch for a key."""
     with ledger.transaction() as db:
         invitations.remember_page(db, "")
@@ -60,7 +60,7 @@ class VirtualGateway(Model):
     """
 
     def __init__(
-        self, model: Model, ledger: Ledger, job_id: int, terms: WageTerms, *, options: ComputeOptions, seed: int = 1
+        self, model: Model, ledger: PayoutBook, job_id: int, terms: WageTerms, *, options: ComputeOptions, seed: int = 1
     ) -> None:
         super().__init__(model.program, model.vector(), threads=1)
         self.now = 0.0

@@ -23,7 +23,7 @@ from typing import Any
 
 from hydra_node.chain.abi.artifacts import array_element, field_name, load, snake, type_name
 from hydra_node.chain.enums import ENUMS
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 
 BINDINGS = Path(__file__).parents[1] / "node" / "hydra_node" / "chain" / "bindings"
 FUNCTIONS = {
@@ -72,7 +72,7 @@ _PROJECT = {
     "hydra_node.chain.bindings": ["structs"],
     "hydra_node.chain.contracts.base": ["Contract"],
     "hydra_node.chain.enums": sorted(ENUMS),
-    "hydra_node.chain.events.base": ["Event", "JobEvent"],
+    "hydra_node.chain.events.base": ["ContractEvent", "JobEvent"],
     "hydra_node.chain.tx.transactions": ["Receipt"],
 }
 
@@ -127,13 +127,13 @@ def render_structs(entries: Iterable[Entry]) -> str:
 
 def render_events(events: Iterable[Entry]) -> str:
     """Return the source of the module that has a dataclass for each event."""
-    inherited = {field.name for field in dataclasses.fields(Event)}
+    inherited = {field.name for field in dataclasses.fields(ContractEvent)}
     classes = []
     for event in sorted(events, key=lambda each: each["name"]):
         own = [param for param in event["inputs"] if param["name"] != "jobId"]
         if hidden := inherited.intersection(field_name(param["name"]) for param in own):
-            raise ValueError(f"{event['name']} would hide {hidden} of Event: rename it in artifacts.field_name")
-        base = "Event" if len(own) == len(event["inputs"]) else "JobEvent"
+            raise ValueError(f"{event['name']} would hide {hidden} of ContractEvent: rename it in artifacts.field_name")
+        base = "ContractEvent" if len(own) == len(event["inputs"]) else "JobEvent"
         classes.append(_dataclass(f"{event['name']}({base})", own))
     return _module("Solidity events.", "\n\n".join(classes))
 

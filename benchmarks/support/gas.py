@@ -31,7 +31,7 @@ class ChainUsage:
 
 
 def training_job(trainers: int, validators: int, segments: int) -> ChainUsage:
-    """Return the cost of a job's training and pay, with one attempt and a closing round that nobody appeals."""
+    """Return the cost of a job's training and pay, with one launch and a closing round that nobody appeals."""
     counts = {
         "join a job": trainers,
         "restart": 1,

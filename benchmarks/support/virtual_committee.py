@@ -11,12 +11,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs import estimate, pace
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_validator.audit.backlog import Backlog, Replay, Sampling, StepWork
-from hydra_validator.audit.certifier import Certifier, Checked, Trainers
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
+from hydra_validator.audit.timing import AuditTiming
 
 TICKETS, QUORUM = 18, 12
 TICKS_PER_STEP = 6
@@ -46,11 +46,11 @@ class Member:
     replayed: Counter[Replay] = field(default_factory=Counter)
 
     @classmethod
-    def start(cls, timing: Timing, head: Head, tickets: int, secret: bytes, *, is_lazy: bool = False) -> "Member":
+    def start(cls, timing: AuditTiming, head: Head, tickets: int, secret: bytes, *, is_lazy: bool = False) -> "Member":
         backlog = Backlog(Sampling(timing.spec, timing.terms, tickets / TICKETS, secret), timing)
         certifier = Certifier(timing, backlog, 0.0)
         certifier.on_head(head, 0.0)
-        certifier.on_resumed(Checked(0, b"", b""))
+        certifier.on_resumed(CheckedPosition(0, b"", b""))
         return cls(tickets, is_lazy, backlog, certifier)
 
 
@@ -66,12 +66,12 @@ class Simulation:
         found: The step in which the cheat was found.
     """
 
-    timing: Timing
+    timing: AuditTiming
     speeds: Sequence[float]
     validators: int
     seed: int
     cheating: Cheating = Cheating.NONE
-    head: Head = field(default_factory=lambda: Head((Restart(0, Attempt([], [], 0)),), link=b"start"))
+    head: Head = field(default_factory=lambda: Head((Restart(0, Launch([], [], 0)),), link=b"start"))
     members: list[Member] = field(default_factory=list)
     steps: list[StepWork] = field(default_factory=list)
     now: float = 0.0
@@ -80,7 +80,7 @@ class Simulation:
     found: int | None = None
     _committed_at: dict[int, float] = field(default_factory=dict)
     _step_ends_at: float | None = None
-    _in_flight: tuple[float, Checked] | None = None
+    _in_flight: tuple[float, CheckedPosition] | None = None
     _accused_at: float = math.inf
 
     def run(self) -> "Simulation":

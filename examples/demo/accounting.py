@@ -9,7 +9,7 @@ from typing import Any, Self
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import Event, JobEvent
+from hydra_node.chain.events.base import ContractEvent, JobEvent
 
 ESCROW, STAKES = "JobEscrow", "StakeManager"
 ZERO_ADDRESS = "0x" + "0" * 40
@@ -39,7 +39,7 @@ class Holding:
         return replace(self, **{column: getattr(self, column) + amount for column, amount in amounts.items()})
 
 
-def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[str, Holding]:
+def accounts(history: Iterable[ContractEvent], name_of: Callable[[str], str]) -> dict[str, Holding]:
     """Fold events into accounts, keyed by name. `name_of` maps an address to a participant's name."""
     by_name: dict[str, Holding] = {}
     bonds: dict[int, int] = {}
@@ -69,7 +69,7 @@ def accounts(history: Iterable[Event], name_of: Callable[[str], str]) -> dict[st
 
 
 def to_report(
-    by_name: Mapping[str, Holding], held: Mapping[str, int], supply: int, history: Iterable[Event]
+    by_name: Mapping[str, Holding], held: Mapping[str, int], supply: int, history: Iterable[ContractEvent]
 ) -> dict[str, Any]:
     """Reconcile the accounts with the contracts' token balances (`held`) and the total supply."""
     owed = dict.fromkeys(held, 0)
@@ -96,7 +96,7 @@ def to_report(
     }
 
 
-def _credited(event: Event) -> int:
+def _credited(event: ContractEvent) -> int:
     """Return what an event leaves in the escrow for somebody to collect."""
     match event:
         case events.FeePaid() if event.account != ZERO_ADDRESS:

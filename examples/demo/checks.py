@@ -85,8 +85,8 @@ def _training(report: Report) -> Iterator[Check]:
     yield Check("every step of the training was certified once", steps == STEPS, f"{steps} steps")
     false_steps = training["false_steps"]
     yield Check("no false step is part of the model", not false_steps, f"false steps: {false_steps}")
-    began_at = training["attempts_began_at"]
-    yield Check("the training was never restarted from step 0", began_at.count(0) == 1, f"attempts began at {began_at}")
+    began_at = training["launches_began_at"]
+    yield Check("the training was never restarted from step 0", began_at.count(0) == 1, f"launches began at {began_at}")
     signers = training["signers_of_last_state"]
     yield Check("members began the last step bit-identical", signers >= 2, f"{signers} signed the same state")
     policy = training["spec"]["shares"]
@@ -98,7 +98,7 @@ def _trainers(report: Report) -> Iterator[Check]:
     for actor in playing(Part.TRAINER):
         facts = report["trainers"][actor.name]
         if actor.attack:
-            passed = facts["expelled"] and bool(facts["offence"]) and facts["slashed_wei"] > facts["paid_wei"]
+            passed = facts["expelled"] and bool(facts["offense"]) and facts["slashed_wei"] > facts["paid_wei"]
             yield Check(f"trainer {actor.name} was expelled, and lost more than it earned", passed, str(facts))
         elif facts["expelled"] or facts["slashed_wei"]:
             accused.append(actor.name)

@@ -136,7 +136,7 @@ def training_facts(sources: Sources) -> dict[str, Any]:
         "model": document.model,
         "steps": len(steps),
         "false_steps": document.false_steps,
-        "attempts_began_at": [restart.step for restart in head_of(sources.history, job).restarts],
+        "launches_began_at": [restart.step for restart in head_of(sources.history, job).restarts],
         # Each of them has signed the digest of the state from which it started.
         "signers_of_last_state": len(validly_signed(steps[max(steps)], Verifier().verify)),
     }
@@ -166,7 +166,7 @@ def trainer_facts(sources: Sources) -> dict[str, Any]:
         statement = document.statement(address)
         facts[name] = {
             **_work_of(peers.get(address, ""), steps),
-            "offence": statement.offence,
+            "offense": statement.offense,
             "paid_wei": sources.paid(address),
             "slashed_wei": sources.slashed(Role.TRAINER, address),
             "expelled": address in expelled,

@@ -19,7 +19,7 @@ from hydra_node.system import terminal
 from hydra_node.system.processes import python_command
 from hydra_node.system.supervisor import Event
 
-_SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "attempt")
+_SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "round", "steps", "launch")
 _ROLES = {actor.name: actor.part.value for actor in PARTICIPANTS}
 _MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
 _STEPS_PER_LINE = 10

@@ -460,10 +460,10 @@ class Joined(Event, frozen=True):
     rate_wei: int
 
 
-class Attempt(Event, frozen=True):
+class Launch(Event, frozen=True):
     """The committee has started or restarted the training, after `steps` certified steps."""
 
-    attempt: int
+    launch: int
     steps: int
 
 
@@ -485,7 +485,7 @@ class Step(Event, frozen=True, kw_only=True):
     """
 
     step: int
-    attempt: int
+    launch: int
     loss: float | None
     samples: int
     share: int
@@ -527,12 +527,12 @@ class ResultAdverse(Event, frozen=True):
 
 
 class PaySettled(Event, frozen=True, tag="round_settled"):
-    """A final round pays `account` for `samples` in all, and names any `offence`. No round follows the `last`."""
+    """A final round pays `account` for `samples` in all, and names any `offense`. No round follows the `last`."""
 
     last: bool
     account: str
     samples: int
-    offence: str
+    offense: str
 
 
 class Done(Event, frozen=True):
@@ -645,7 +645,7 @@ class Verified(Event, frozen=True):
 
 
 class FalseStep(Event, frozen=True):
-    """A certified step is false. `culprits` has the offence of each wallet."""
+    """A certified step is false. `culprits` has the offense of each wallet."""
 
     step: int
     culprits: dict[str, str]

@@ -86,9 +86,9 @@ async def close_accounts(job: AuditedJob, *attackers: str, is_cut_short: bool = 
     return Accounts(attackers, profit, due, document)
 
 
-async def first_false_step(job: AuditedJob) -> tuple[verification.FalseStep, TrainState] | None:
+async def first_false_step(job: AuditedJob) -> tuple[verification.FalseCertifiedStep, TrainState] | None:
     """Replay the certified steps like `hydra-node job verify`. Return the first false one, and the state before it."""
-    progress = verification.Progress(0, await asyncio.to_thread(TrainState.initial, job.job.program))
+    progress = verification.VerifiedState(0, await asyncio.to_thread(TrainState.initial, job.job.program))
     with TemporaryDirectory() as folder, JobSandbox() as sandbox:
         certified = await asyncio.to_thread(
             verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id, sandbox
@@ -105,8 +105,8 @@ def _certified_pay(job: AuditedJob, segments: int) -> Counter[str]:
 
 
 def _assert_restarts_dropped_little(job: AuditedJob, attackers: Collection[str]) -> None:
-    kept_until = [*(restart.step for restart in job.head.restarts[1:]), job.head.step]  # for each attempt
+    kept_until = [*(restart.step for restart in job.head.restarts[1:]), job.head.step]  # for each launch
     lead = LEAD_SEGMENTS * pace.segment_steps(job.job.spec, job.job.terms)
     for name, agent in job.agents.items():
         for step in [] if name in attackers else agent.reported("step"):
-            assert step["step"] < kept_until[step["attempt"] - 1] + lead, "I2: a restart drops at most two segments"
+            assert step["step"] < kept_until[step["launch"] - 1] + lead, "I2: a restart drops at most two segments"

@@ -15,7 +15,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import Ledger, Visitor, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, Visitor, Work, ledger_path
 from hydra_node.p2p.tasks import in_background
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import Event, is_
@@ -53,7 +53,7 @@ async def test_the_gateway_keeps_the_bond_of_the_liar_and_pays_the_other_browser
         honest = ScriptedBrowser(1, await asyncio.to_thread(FlatModel.of, job.job.program), wallet.address)
         saboteur = await asyncio.to_thread(Saboteur.of, job.job.program)
         liar = ScriptedBrowser(2, saboteur, wallet.address)
-        with Ledger.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
+        with PayoutBook.opened(ledger_path(wallet, world.folder / "gateway" / "data")) as ledger:
             ledger.open_job(EARLIER_JOB, WageTerms(BOND, BOND, 0))
             ledger.record(EARLIER_JOB, 0, Work({Visitor(each.address, each.address): 1 for each in (honest, liar)}))
             ledger.close_job(EARLIER_JOB, 1, 2 * BOND)

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
-    yield from running_world(tmp_path, block_time=0, maturity_seconds=10, thaw_seconds=10)
+    yield from running_world(tmp_path, block_time=0, maturity_seconds=10, unbond_seconds=10)
 
 
 def test_stake_without_a_vote_is_shown_until_it_is_withdrawn(world: World) -> None:

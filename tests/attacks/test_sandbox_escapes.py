@@ -115,7 +115,7 @@ async def test_the_sandbox_of_a_campaign(
         title="data",
         item_schema=schema,
         reference=job.add(pack(schema, items[:60])),
-        licences=("CC0-1.0",),
+        licenses=("CC0-1.0",),
         consent="I agree.",
         max_items=count,
         models=models,

@@ -55,7 +55,7 @@ async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outc
             accounts = await close_accounts(job, "eve", "sybil")
     outcome("an idle majority wins the lots and claims to be training", **accounts.row())
     assert accounts.profit["ann"] == 48 * RATE and accounts.profit["eve"] == accounts.profit["sybil"] == 0
-    turns = [restart.attempt.roster for restart in job.head.restarts if restart.attempt.opens_at > restart.step]
+    turns = [restart.launch.roster for restart in job.head.restarts if restart.launch.opens_at > restart.step]
     assert turns[:3] == [[job.client(name).address] for name in TRAINERS]
 
 
@@ -98,7 +98,7 @@ async def test_of_two_rival_branches_at_most_one_is_paid(world: World, outcome: 
             branches[name] = [await asyncio.to_thread(branch.step, batches=batches) for _ in range(4)]
         await asyncio.gather(*(majority.publish(swarm, steps, name) for name, steps in branches.items()))
         await job.train("ann")
-        await job.until(lambda: job.head.step or job.head.attempt > 1, "a move")
+        await job.until(lambda: job.head.step or job.head.launch > 1, "a move")
         majority.retire()
         accounts = await close_accounts(job, "eve", "sybil")
     outcome("a majority shows rival branches to validators that need each other", **accounts.row())
@@ -130,9 +130,9 @@ async def test_a_censoring_majority_is_paid_only_for_its_own_work(world: World, 
     omitted = sum(step.shares[step.me] for step in steps if step.timing and step.me not in step.contributors)
     outcome(f"a majority censors a trainer, which stops after {omitted} unpaid samples", **accounts.row())
     # She notices at her next poll of the chain, by when the swarm may be two segments further. She tries again in
-    # each attempt.
+    # each launch.
     segment = 4 * 12
-    assert omitted <= job.head.attempt * (segment + OMITTED_FRACTION * steps[-1].credited + 2 * segment)
+    assert omitted <= job.head.launch * (segment + OMITTED_FRACTION * steps[-1].credited + 2 * segment)
     assert accounts.document.steps == 40
 
 

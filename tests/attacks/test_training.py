@@ -19,7 +19,7 @@ from examples.demo.adversaries.validator import FalseResult
 from hydra_node.allreduce.core import record
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.models.hyperparameters import AUDIT_RATE
@@ -77,8 +77,8 @@ async def test_copied_gradients_and_false_sums_are_slashed(world: World, outcome
     outcome("a trainer signs true gradients that it has only copied", **accounts.row("copier"))
     outcome("a shard's owner signs false sums", **accounts.row("owner") | {"parties": {}})
     assert accounts.gain("copier") == accounts.gain("owner") == -STAKE and accounts.document.steps == 8
-    offences = [accounts.document.statement(job.client(name).address).offence for name in ("copier", "owner")]
-    assert "not computed" in offences[0] and "false sum" in offences[1]
+    offenses = [accounts.document.statement(job.client(name).address).offense for name in ("copier", "owner")]
+    assert "not computed" in offenses[0] and "false sum" in offenses[1]
 
 
 @APPEALS
@@ -154,7 +154,7 @@ async def test_a_certified_segment_that_is_flawed_pays_nobody(world: World, outc
         await asyncio.to_thread(form_committee, committee, job_id)
         async with coalition(job, "ann", "eve") as trainers:
             roster = [job.client(name).address for name in ("ann", "eve")]
-            await asyncio.to_thread(make_move, committee, job_id, Attempt(roster, [], 0))
+            await asyncio.to_thread(make_move, committee, job_id, Launch(roster, [], 0))
             swarm, eve = await trainers.swarm(), trainers.peer("eve")
 
         def certify(cid: str, last: record.StepRecord) -> None:

@@ -68,7 +68,7 @@ def refused(path, deployer, parameters, pattern):
 
 
 def test_a_file_with_other_parameters_contracts_or_chain_is_refused(accounts, copied):
-    refused(copied, accounts[0], {**PARAMETERS, "thaw_seconds": 1}, "other parameters")
+    refused(copied, accounts[0], {**PARAMETERS, "unbond_seconds": 1}, "other parameters")
     record = json.loads(copied.read_text())
     others = record["addresses"] | {"StakeManager": accounts[9].address}
     for change, message in (({"addresses": others}, "did not create"), ({"chain_id": 1}, "for chain 1")):

@@ -102,7 +102,7 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
 
 @pytest.fixture
 def job(world):
-    """A training job in its first attempt, with all trainers."""
+    """A training job in its first launch, with all trainers."""
     job = world.start("open a training job", world.training.openTraining, TRAINING, [])
     for trainer in world.trainers:
         world.send("join a job", trainer, world.training.join, job)

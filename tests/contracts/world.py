@@ -101,7 +101,7 @@ class World:
         return job
 
     def move(self, action, function, job, content):
-        """Have all validators sign a certificate or an attempt, and send it to the function of this name."""
+        """Have all validators sign a certificate or a launch, and send it to the function of this name."""
         kind, struct = MOVES[function]
         link = self.training.head(job)["link"]
         values = [chain.id, self.training.address, job, link, kind, keccak(encode([struct], [content]))]

@@ -17,7 +17,7 @@ contract MovesTest is World {
     }
 
     function test_the_first_restart_begins_the_work() public {
-        _cannotCertify(upTo(1), _quorum(upTo(1)), TrainingRegistry.NoAttempt.selector);
+        _cannotCertify(upTo(1), _quorum(upTo(1)), TrainingRegistry.NoLaunch.selector);
         bytes32 link = digestOf(ID, alone(WORKER));
         bytes memory signatures = signedBy(ID, 0, 4, link);
         vm.expectEmit(address(training));
@@ -34,7 +34,7 @@ contract MovesTest is World {
         emit TrainingRegistry.Certified(ID, 1, upTo(20), 4, link);
         training.certify(ID, upTo(20), signatures);
         training.restart(ID, alone(STRANGER), signedBy(ID, 1, 5, digestOf(ID, alone(STRANGER))));
-        require(training.head(ID).step == 20 && training.head(ID).attempt == 2);
+        require(training.head(ID).step == 20 && training.head(ID).launch == 2);
     }
 
     function test_the_last_step_ends_the_work() public {
@@ -63,11 +63,11 @@ contract MovesTest is World {
         }
     }
 
-    function test_bounds_of_an_attempt() public {
-        _cannotRestart(ID, Attempt(new address[](0), new address[](0), 0), Bounds.OutOfRange.selector);
-        _cannotRestart(ID, Attempt(new address[](65), new address[](0), 0), Bounds.OutOfRange.selector);
-        _cannotRestart(ID, Attempt(new address[](1), new address[](257), 0), Bounds.OutOfRange.selector);
-        Attempt memory largest = Attempt(new address[](64), new address[](256), 0);
+    function test_bounds_of_a_launch() public {
+        _cannotRestart(ID, Launch(new address[](0), new address[](0), 0), Bounds.OutOfRange.selector);
+        _cannotRestart(ID, Launch(new address[](65), new address[](0), 0), Bounds.OutOfRange.selector);
+        _cannotRestart(ID, Launch(new address[](1), new address[](257), 0), Bounds.OutOfRange.selector);
+        Launch memory largest = Launch(new address[](64), new address[](256), 0);
         training.restart(ID, largest, signedBy(ID, 0, 4, digestOf(ID, largest)));
     }
 
@@ -130,9 +130,9 @@ contract MovesTest is World {
         training.certify(ID, certificate, signatures);
     }
 
-    function _cannotRestart(uint256 id, Attempt memory attempt, bytes4 reason) private {
-        bytes memory signatures = signedBy(id, 0, 4, digestOf(id, attempt));
+    function _cannotRestart(uint256 id, Launch memory launch, bytes4 reason) private {
+        bytes memory signatures = signedBy(id, 0, 4, digestOf(id, launch));
         fails(reason);
-        training.restart(id, attempt, signatures);
+        training.restart(id, launch, signatures);
     }
 }

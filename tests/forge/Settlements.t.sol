@@ -25,7 +25,7 @@ contract SettlementsTest is World {
         advance(id);
         _ended(State.Settled, FEE + 1);
         require(staked(WORKER) == 0 && _fees(0) == FEE / 6 && wealth(validator(5)) == FUNDS);
-        fails(Settlements.NotCancellable.selector);
+        fails(Settlements.NotCancelable.selector);
         cancel(id, SPONSOR);
     }
 
@@ -279,7 +279,7 @@ contract SettlementsTest is World {
         cancel(id, STRANGER);
         cancel(id, SPONSOR);
         eq(jobOf(id).workEnd, block.timestamp + 1 days + WINDOW);
-        fails(Settlements.NotCancellable.selector);
+        fails(Settlements.NotCancelable.selector);
         cancel(id, SPONSOR);
         next(id);
         decide(id, 6, _correct());

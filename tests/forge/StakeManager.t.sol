@@ -4,19 +4,19 @@ pragma solidity 0.8.28;
 import "./World.sol";
 
 contract StakeManagerTest is World {
-    function test_stake_thaws_before_it_is_withdrawn() public {
+    function test_stake_unbonds_before_it_is_withdrawn() public {
         stake(Role.Trainer, WORKER, 10);
         unstake(Role.Trainer, WORKER, 4);
         skip(1 days);
         unstake(Role.Trainer, WORKER, 1);
         skip(7 days - 1);
-        fails(StakeManager.StillThawing.selector);
+        fails(StakeManager.StillUnbonding.selector);
         _withdraw();
         skip(1);
         _withdraw();
         eq(balance(WORKER), FUNDS - 5);
         eq(stakes.stakeOf(Role.Trainer, WORKER), 5);
-        fails(StakeManager.NothingThawing.selector);
+        fails(StakeManager.NothingUnbonding.selector);
         _withdraw();
     }
 

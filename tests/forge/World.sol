@@ -11,7 +11,7 @@ import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/Job
 import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
 import {Role, StakeManager} from "../../contracts/StakeManager.sol";
 import {CampaignTerms, Lot, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
-import {Accusation, Attempt, Certificate, Docket, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
+import {Accusation, Launch, Certificate, Docket, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
 import {Ballot, Result, Vote, Voter, Voting} from "../../contracts/Voting.sol";
 import {System} from "./System.sol";
 import {Vm, vm} from "./Vm.sol";
@@ -162,11 +162,11 @@ abstract contract World {
         }
     }
 
-    /// @notice Active and thawing stake in both roles.
+    /// @notice Active and unbonding stake in both roles.
     function staked(address who) internal view returns (uint256 total) {
         for (uint8 role = 0; role < 2; ++role) {
             StakeManager.Account memory account = stakes.accountOf(Role(role), who);
-            total += account.active + account.thawing;
+            total += account.active + account.unbonding;
         }
     }
 
@@ -273,11 +273,11 @@ abstract contract World {
         training.join(id);
     }
 
-    /// @notice WORKER joins a training job, and the committee begins the first attempt.
+    /// @notice WORKER joins a training job, and the committee begins the first launch.
     function work(uint256 id) internal returns (uint256) {
         join(id, WORKER);
-        Attempt memory attempt_ = alone(WORKER);
-        training.restart(id, attempt_, signedBy(id, 0, validators, digestOf(id, attempt_)));
+        Launch memory launch_ = alone(WORKER);
+        training.restart(id, launch_, signedBy(id, 0, validators, digestOf(id, launch_)));
         return id;
     }
 
@@ -285,9 +285,9 @@ abstract contract World {
         training.certify(id, upTo(step), signedBy(id, 0, validators, digestOf(id, upTo(step))));
     }
 
-    function alone(address who) internal pure returns (Attempt memory attempt_) {
-        attempt_.roster = new address[](1);
-        attempt_.roster[0] = who;
+    function alone(address who) internal pure returns (Launch memory launch_) {
+        launch_.roster = new address[](1);
+        launch_.roster[0] = who;
     }
 
     function upTo(uint32 step) internal pure returns (Certificate memory) {
@@ -298,8 +298,8 @@ abstract contract World {
         return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 0, keccak256(abi.encode(certificate))));
     }
 
-    function digestOf(uint256 id, Attempt memory attempt_) internal view returns (bytes32) {
-        return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 1, keccak256(abi.encode(attempt_))));
+    function digestOf(uint256 id, Launch memory launch_) internal view returns (bytes32) {
+        return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 1, keccak256(abi.encode(launch_))));
     }
 
     /// @notice The signatures of the members in the range [from, to), in ascending order of signer.

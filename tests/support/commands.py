@@ -75,7 +75,7 @@ def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Manife
         payload=payload,
         contributor="0x" + str(submission) * 40,
         submission=submission,
-        licence_hash=bytes(32),
+        license_hash=bytes(32),
         consent_hash=bytes(32),
         accepted=accepted,
         scores=(9,) * len(accepted),
@@ -124,4 +124,4 @@ def stored_digits(participant: Path, *, scale: float) -> str:
     payload = items.pack(schema, from_arrays(schema, digits.images[:200], digits.target[:200]))
     stored = import_file(io.BytesIO(payload), store.put)
     entries = (entry_of(stored, 1, tuple(range(200))),)
-    return str(node(store, Manifest(schema=schema, licence="CC0-1.0", rule="a rule", entries=entries).to_node()))
+    return str(node(store, Manifest(schema=schema, license="CC0-1.0", rule="a rule", entries=entries).to_node()))

@@ -4,7 +4,7 @@ import dataclasses
 import sys
 from typing import Any
 
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.events.index import EventIndex
 
 LOCATION = {
@@ -26,7 +26,7 @@ def make_event(kind: type[E], /, **values: Any) -> E:
 class FakeHistory(EventIndex):
     """An `EventStore` without a chain. It holds the given events, all of them final."""
 
-    def __init__(self, *events: Event) -> None:
+    def __init__(self, *events: ContractEvent) -> None:
         super().__init__()
         self.replace_from(0, events, sys.maxsize)
 

@@ -56,7 +56,7 @@ def deliver(
         owner = {"id": campaign << 32 | number, "contributor": "0x" + str(number) * 40}
         scored.append({**owner, **verdicts, "fault": "", "amount": str(len(accepted))})
     manifest = Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=tuple(entries)
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="", rule="", entries=tuple(entries)
     )
     scores = {"rule": "", "reasons": _REASONS, "submissions": scored}
     return Delivery(campaign, sponsor, str(folder), _put(store, manifest.to_node()), _put(store, scores))

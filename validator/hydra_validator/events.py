@@ -5,7 +5,7 @@ from enum import StrEnum, auto
 from hydra_node.events import Event
 
 
-class Topic(StrEnum):
+class ValidatorTopic(StrEnum):
     """What a validator's `Notice` is about."""
 
     # The validator
@@ -91,9 +91,9 @@ class HeadCertified(Event, frozen=True, tag="certified"):
 
 
 class HeadRestarted(Event, frozen=True, tag="restarted"):
-    """The committee has begun an `attempt` with the trainers in `roster`."""
+    """The committee has begun a `launch` with the trainers in `roster`."""
 
-    attempt: int
+    launch: int
     roster: list[str]
     expelled: list[str]
 

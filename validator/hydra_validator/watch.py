@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth, poll_seconds
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
@@ -92,14 +92,14 @@ class Watch:
         """Wait until chain time has reached `timestamp`."""
         await self.until(lambda: self.now >= timestamp)
 
-    async def seed_after(self, event: Event) -> bytes:
+    async def seed_after(self, event: ContractEvent) -> bytes:
         """Wait for the beacon's seed that was unknown when `event` occurred. Raises SeedUnavailableError."""
         if event.block_hash not in self._seeds:
             await self.until_time(await self.call(beacon.seed_time, self.client, event))
             self._seeds[event.block_hash] = await self._fetch_seed(event)
         return self._seeds[event.block_hash]
 
-    async def _fetch_seed(self, event: Event) -> bytes:
+    async def _fetch_seed(self, event: ContractEvent) -> bytes:
         deadline = time.monotonic() + SEED_SECONDS
         while True:
             try:

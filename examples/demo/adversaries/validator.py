@@ -25,8 +25,8 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Inputs, ProposedResult
-from hydra_validator.events import Topic
+from hydra_validator.committee.judge import ProposedResult, VoteInputs
+from hydra_validator.events import ValidatorTopic
 
 
 class RevealRefused(Event, frozen=True):
@@ -42,7 +42,7 @@ class CopyCommitment(JobAgent):
         vote_id = opened.vote_id
         for other in self._history.find(BallotCommitted, vote_id=vote_id)[:1]:
             if await self._send(self._client.voting, "commit", vote_id, other.commitment):
-                self._notify(Notice("copied a commitment", Topic.COMMITTED), opened)
+                self._notify(Notice("copied a commitment", ValidatorTopic.COMMITTED), opened)
 
     async def _reveal(self, opened: VoteOpened) -> None:
         vote_id = opened.vote_id
@@ -83,7 +83,7 @@ class FreeRide(CopyCommitment):
 class FalseResult(JobAgent):
     """Awards all rewards to itself and accuses every trainer."""
 
-    async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         honest = await super()._ballot(inputs, None)
         ipfs = self._judge.services.host.ipfs
         tree = RewardTree(

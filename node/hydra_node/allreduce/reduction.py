@@ -19,7 +19,14 @@ from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.contribution_buffer import BufferedContribution, ContributionBuffer
 from hydra_node.allreduce.core.events import Contributed, ResultPosition, Sum
 from hydra_node.allreduce.core.messages import Part, Plan, Report, Shard, ShardReceipt
-from hydra_node.allreduce.core.record import Commitment, Range, StepRecord, View, commitment_message, count_samples
+from hydra_node.allreduce.core.record import (
+    Commitment,
+    MembershipView,
+    Range,
+    StepRecord,
+    commitment_message,
+    count_samples,
+)
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import Piece, join
 from hydra_node.allreduce.tensor.vectors import Vector
@@ -82,7 +89,7 @@ class SignedSum(NamedTuple):
 class Reduction:
     """Collects the shards, reports and parts of one attempt. A retry starts with a new instance."""
 
-    def __init__(self, plan: Plan, context: Context, view: View, now: float) -> None:
+    def __init__(self, plan: Plan, context: Context, view: MembershipView, now: float) -> None:
         self.plan = plan
         self.deadlines = Deadlines(plan, context, now)
         self._context = context

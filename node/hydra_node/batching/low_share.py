@@ -26,7 +26,7 @@ _EXPLANATIONS = {
 
 
 @dataclass(frozen=True, slots=True)
-class LowShare:
+class ShareShortfall:
     """The mean `samples` per step that a trainer has recently contributed, and the mean `equal_share`."""
 
     samples: float
@@ -49,7 +49,7 @@ class LowShareMonitor:
         self._steps: deque[tuple[int, int, float]] = deque(maxlen=STEPS)
         self._told = False
 
-    def observe(self, shares: Mapping[str, int], contributors: Collection[str]) -> LowShare | None:
+    def observe(self, shares: Mapping[str, int], contributors: Collection[str]) -> ShareShortfall | None:
         """Record a step's local batch sizes and who delivered them; return a notice if one is due."""
         if self._me not in shares:
             return None
@@ -61,4 +61,4 @@ class LowShareMonitor:
         if self._told or len(self._steps) < STEPS or delivered >= _LOW * equal_share:
             return None
         self._told = True
-        return LowShare(delivered, equal_share, Reason.SLOW if assigned < _LOW * equal_share else Reason.LATE)
+        return ShareShortfall(delivered, equal_share, Reason.SLOW if assigned < _LOW * equal_share else Reason.LATE)

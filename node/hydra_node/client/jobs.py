@@ -43,8 +43,8 @@ class JobStatus(EscrowStatus):
     """A training job's escrow, terms, progress and trainers. Steps are counted as on chain: one for each all-reduce.
 
     Attributes:
-        attempt: How often the committee has started the training.
-        roster: The wallets that the current attempt takes in.
+        launch: How often the committee has started the training.
+        roster: The wallets that the current launch takes in.
         named_trainers: The only wallets that may join a closed job, or None if the job is open.
         trainers: The wallets that have joined.
         spec: What is trained and how, or None if no peer provides it.
@@ -56,7 +56,7 @@ class JobStatus(EscrowStatus):
     steps: int
     certified_steps: int
     certified_state: str | None
-    attempt: int
+    launch: int
     roster: list[str]
     expelled: list[str]
     accusations: list[str]
@@ -93,7 +93,7 @@ class Job(Escrowed["Job"]):
             steps=terms.steps,
             certified_steps=head.step,
             certified_state=head.state.hex() or None,
-            attempt=head.attempt,
+            launch=head.launch,
             roster=list(head.roster),
             expelled=sorted(head.expelled),
             accusations=[f"{each.number} {outcome_of(client.history, each)}" for each in accusations],

@@ -18,7 +18,7 @@ from aiohttp import web
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger, Screen
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore, Screen
 from hydra_node.roles.sponsor.campaigns.review.screening import LIMITS, unscreened
 from hydra_node.roles.sponsor.campaigns.review.submissions import (
     PAGE_ITEMS,
@@ -54,7 +54,7 @@ class _Selection(msgspec.Struct, forbid_unknown_fields=True):
 class ReviewDesk:
     """Serves the campaigns whose sponsor is among the local `wallets`. Without a `key`, it refuses everybody."""
 
-    ledger: Ledger
+    ledger: ReviewStore
     wallets: Callable[[], Container[str]]
     key: str = field(repr=False)
 

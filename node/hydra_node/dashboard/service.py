@@ -17,7 +17,7 @@ from hydra_node.dashboard.view import Watcher
 from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.p2p.host import parse_listen
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.system import terminal
@@ -45,7 +45,7 @@ def run_dashboard(
     wallets = partial(session.wallet_names, keystores)
     home = session.config.home
     chain = session.connect(signing=False, daemon=True)
-    reviews = ReviewDesk(Ledger.of(home, chain), wallets, review_key)
+    reviews = ReviewDesk(ReviewStore.of(home, chain), wallets, review_key)
 
     async def serve(report: Listener) -> None:
         async with contextlib.AsyncExitStack() as stack:

@@ -31,7 +31,7 @@ Mark = tuple[int, events.Event]
 
 
 @dataclass(frozen=True, slots=True)
-class Span:
+class StepRange:
     """Consecutive steps, which are one column in the plot of the trainers' shares.
 
     Attributes:
@@ -51,7 +51,7 @@ class SegmentSummary:
 
     end: int
     metrics: list[StepMetrics]
-    spans: list[Span]
+    spans: list[StepRange]
 
 
 def sample_segments(view: ChainView, certifications: Sequence[Certification], limit: int) -> list[SegmentSummary]:
@@ -70,7 +70,7 @@ def _read(ipfs: IpfsClient, certification: Certification) -> SegmentSummary:
     return SegmentSummary(certification.certificate.step, metrics, spans_of([step.record for step in steps]))
 
 
-def spans_of(records: Sequence[StepRecord]) -> list[Span]:
+def spans_of(records: Sequence[StepRecord]) -> list[StepRange]:
     """Divide a segment's records into at most `SPANS_PER_SEGMENT` spans."""
     length = math.ceil(len(records) / SPANS_PER_SEGMENT)
     spans = []
@@ -80,7 +80,7 @@ def spans_of(records: Sequence[StepRecord]) -> list[Span]:
         for record in records[start : start + length]:
             samples.update(dict(zip(record.contributors, record.samples, strict=True)))
             last_seen.update(dict.fromkeys(record.members, record.step + 1))
-        spans.append(Span(records[start].step, samples, last_seen))
+        spans.append(StepRange(records[start].step, samples, last_seen))
     return spans
 
 
@@ -116,7 +116,7 @@ def timeline(view: ChainView, number: int, segments: Sequence[SegmentSummary], i
     }
 
 
-def _bands(spans: Sequence[Span], names: Mapping[str, str]) -> list[dict[str, Any]]:
+def _bands(spans: Sequence[StepRange], names: Mapping[str, str]) -> list[dict[str, Any]]:
     totals = sum((span.samples for span in spans), Counter[str]())
     largest = dict(totals.most_common(MAX_BANDS))
     # In the order of joining, so that a trainer keeps its color when it overtakes another.
@@ -128,7 +128,7 @@ def _bands(spans: Sequence[Span], names: Mapping[str, str]) -> list[dict[str, An
     return bands
 
 
-def _band(spans: Sequence[Span], name: str, peers: set[str]) -> dict[str, Any]:
+def _band(spans: Sequence[StepRange], name: str, peers: set[str]) -> dict[str, Any]:
     shares = []
     for span in spans:
         own = sum(count for peer, count in span.samples.items() if peer in peers)
@@ -136,7 +136,7 @@ def _band(spans: Sequence[Span], name: str, peers: set[str]) -> dict[str, Any]:
     return {"name": name, "shares": shares}
 
 
-def _departures(spans: Sequence[Span], names: Mapping[str, str]) -> Iterator[Mark]:
+def _departures(spans: Sequence[StepRange], names: Mapping[str, str]) -> Iterator[Mark]:
     """Find departures in the records, because a trainer that crashes tells the chain nothing."""
     for span, following in pairwise(spans):
         for peer, step in span.last_seen.items():
@@ -158,9 +158,9 @@ def _accusations(view: ChainView, number: int) -> Iterator[Mark]:
 
 
 def _restarts(view: ChainView, number: int) -> Iterator[Mark]:
-    restarts = head_of(view.history, number).restarts[1:]  # the first attempt is the start
-    for attempt, restart in enumerate(restarts, start=2):
+    restarts = head_of(view.history, number).restarts[1:]  # the first launch is the start
+    for launch, restart in enumerate(restarts, start=2):
         text = "Validators restarted the training"
-        if restart.attempt.expelled:
-            text += " and expelled " + ", ".join(map(view.name, restart.attempt.expelled))
-        yield restart.step, events.Attempt(text, attempt, restart.step)
+        if restart.launch.expelled:
+            text += " and expelled " + ", ".join(map(view.name, restart.launch.expelled))
+        yield restart.step, events.Launch(text, launch, restart.step)

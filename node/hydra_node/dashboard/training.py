@@ -197,7 +197,7 @@ def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocu
                 "account": account,
                 "samples": statement.samples,
                 "expelled": account in expelled,
-                "offence": statement.offence[:300],
+                "offense": statement.offense[:300],
                 "earned_wei": str(rewards.get(account.lower(), 0)),
                 "slashed_wei": str(banned[account]) if account in banned else None,
             }

@@ -46,7 +46,7 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     payload: Cid
     contributor: Annotated[str, Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
     submission: Annotated[int, Meta(ge=0, le=2**63 - 1)]
-    licence_hash: _Hash
+    license_hash: _Hash
     consent_hash: _Hash
     accepted: tuple[Annotated[int, Meta(ge=0, lt=items.MAX_ITEMS)], ...]
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
@@ -69,7 +69,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     schema: Schema
     columns: tuple[Column, ...] = ()
-    licence: str
+    license: str
     rule: str
     entries: tuple[ManifestEntry, ...]
     reference: Reference | None = None

@@ -42,7 +42,7 @@ class ToolCall(TypedDict):
     function: dict[str, Any]
 
 
-class Message(TypedDict):
+class ChatMessage(TypedDict):
     """One turn of a conversation, as transformers' chat templates read it."""
 
     role: str

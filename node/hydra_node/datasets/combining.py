@@ -24,7 +24,7 @@ class _Part:
     """A source, with its own description of each of the combined `columns`."""
 
     name: str
-    data: sharded.Dataset
+    data: sharded.DatasetReader
     columns: Sequence[Column]
 
     def rows(self, combined: Sequence[Column]) -> Iterator[Row]:
@@ -35,7 +35,7 @@ class _Part:
 
 
 def combine(
-    ipfs: IpfsClient, sources: Mapping[str, sharded.Dataset], report: Report, *, standardize: bool = True
+    ipfs: IpfsClient, sources: Mapping[str, sharded.DatasetReader], report: Report, *, standardize: bool = True
 ) -> Cid:
     """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
 

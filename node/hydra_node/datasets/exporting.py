@@ -13,7 +13,7 @@ from hydra_node.datasets import dates, features
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.sharded import CampaignDataset, Dataset
+from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 
 DATA_FILE = "train.parquet"
 _BATCH_BYTES = 4 * 1024 * 1024
@@ -29,7 +29,7 @@ _EXPORT_TYPES = {
 }
 
 
-def export_npz(data: Dataset, path: Path) -> None:
+def export_npz(data: DatasetReader, path: Path) -> None:
     """Write unscaled features `X` and class indices `y`, which must fit in memory. Raises InvalidDataError."""
     crowded = list(data.crowded_columns())
     if crowded:
@@ -42,7 +42,7 @@ def export_npz(data: Dataset, path: Path) -> None:
         np.savez(file, X=x.astype(features.raw_dtype(data.columns), copy=False), y=y)
 
 
-def export_parquet(data: Dataset, path: Path) -> None:
+def export_parquet(data: DatasetReader, path: Path) -> None:
     """Stream a dataset to one Parquet file, with images and class names in the Hugging Face layout."""
     # Readers limit the size of the metadata, so very many names go into the rows instead.
     crowded = data.crowded_columns()
@@ -62,7 +62,7 @@ def export_parquet(data: Dataset, path: Path) -> None:
             writer.write_table(pa.table(cells, schema=schema))
 
 
-def _batches(data: Dataset) -> Iterator[list[Row]]:
+def _batches(data: DatasetReader) -> Iterator[list[Row]]:
     size = min(10_000, 1 + _BATCH_BYTES * len(data) // (1 + data.nbytes))
     for start in range(0, max(1, len(data)), size):
         yield data.take(range(len(data))[start : start + size])
@@ -75,7 +75,7 @@ def _class_feature(column: Column) -> dict[str, Any]:
     return {"_type": "Sequence", "feature": feature}
 
 
-def _export_type(data: Dataset, column: Column) -> Any:
+def _export_type(data: DatasetReader, column: Column) -> Any:
     if column.date:
         return pa.timestamp("s")
     if column.kind == "messages":
@@ -100,7 +100,7 @@ def _export_value(value: Any) -> Any:
     return value.tolist() if isinstance(value, np.ndarray) else value
 
 
-def describe(data: Dataset) -> str:
+def describe(data: DatasetReader) -> str:
     """Return the README.md of a folder that holds `data` as `DATA_FILE`."""
     card = f"---\ntags: [hydra]\nconfigs: [{{config_name: default, data_files: {DATA_FILE}}}]\n---\n\n"
     card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n"
@@ -111,7 +111,7 @@ def describe(data: Dataset) -> str:
     card += f"\n## Provenance\n\nAccepted under the rule {markdown_cell(manifest.rule)}. Rows are in this order.\n\n"
     card += _header("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload")
     for entry in manifest.entries:
-        card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.licence_hash.hex(), entry.payload)
+        card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.license_hash.hex(), entry.payload)
     if manifest.reference:
         card += _row("the reference", "the sponsor", manifest.reference.count, "", manifest.reference.payload)
 

@@ -33,7 +33,7 @@ def dataset_cid(source: str) -> Cid | None:
     return Cid.parse(source) if is_dataset else None
 
 
-def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> sharded.Dataset:
+def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> sharded.DatasetReader:
     """Open a dataset, or raise KeyMissingError if it is sealed. Pass no keys if its rows will be published."""
     data = sharded.open_dataset(ipfs, cid, get_keys=get_keys)
     if isinstance(data, sharded.CampaignDataset) and locked_entries(ipfs, data.manifest, get_keys):

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, Column, Message, Row
+from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, ChatMessage, Column, Row
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 
 MAX_SHARD_BYTES = 2 * MAX_ROW_BYTES
@@ -152,4 +152,4 @@ def _from_json(column: Column, cell: bytes) -> list[Any]:
         if not all(0 <= index < len(column.names) for index in indices):
             raise ValueError(f"column {column.name!r} refers to a category that it does not have")
         return indices
-    return msgspec.json.decode(cell, type=list[Message])
+    return msgspec.json.decode(cell, type=list[ChatMessage])

@@ -26,7 +26,7 @@ class PersonalData(StrEnum):
     PHONE = "phone number"
 
 
-class Finding(NamedTuple):
+class PersonalDataMatch(NamedTuple):
     """One occurrence. `ending` is enough to recognize it, but not to use it."""
 
     kind: PersonalData
@@ -110,21 +110,21 @@ def find(text: str) -> frozenset[PersonalData]:
     return frozenset(finding.kind for finding in search(text))
 
 
-def search(text: str, heading: str = "") -> Iterator[Finding]:
+def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
     """Yield each occurrence in a text. `heading` is the name of its column, which may say what a bare number is."""
     if not _WORTH_A_LOOK.search(text) or _DECIMAL_OR_MOMENT.fullmatch(text):
         return
     text = _normalize(text)
     for match in _EMAIL.finditer(text):
         if match["top"] not in _IMAGE_SUFFIXES:
-            yield Finding(PersonalData.EMAIL, f"@***.{match['top']}")
+            yield PersonalDataMatch(PersonalData.EMAIL, f"@***.{match['top']}")
     for match in _CARD.finditer(text):
         if _is_card(match[1]) and not _SAYS_IDENTIFIER.search(_words_before(match, heading)):
-            yield Finding(PersonalData.CARD, match[1][-_SHOWN_DIGITS:])
+            yield PersonalDataMatch(PersonalData.CARD, match[1][-_SHOWN_DIGITS:])
     for match in _DIGIT_GROUPS.finditer(text):
         number = _phone_in(match, heading)
         if number:
-            yield Finding(PersonalData.PHONE, number[-_SHOWN_DIGITS:])
+            yield PersonalDataMatch(PersonalData.PHONE, number[-_SHOWN_DIGITS:])
 
 
 def _normalize(text: str) -> str:

@@ -67,7 +67,7 @@ class _Manifest(msgspec.Struct, tag=_FORMAT, tag_field="format", forbid_unknown_
     partitions: tuple[_Partition, ...]
 
 
-class Dataset(ABC):
+class DatasetReader(ABC):
     """A lazily read, thread-safe dataset with bounded memory use. See `open_dataset`.
 
     Attributes:
@@ -151,7 +151,7 @@ def _size(value: Any) -> int:
     return len(value if isinstance(value, bytes) else str(value))
 
 
-def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys) -> Dataset:
+def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys) -> DatasetReader:
     """Open a dataset created by `write` or by a campaign. Only the manifest is fetched, and nothing is pinned.
 
     Args:
@@ -226,7 +226,7 @@ def _add_partition(ipfs: IpfsClient, shards: Iterable[tuple[bytes, int]]) -> _Pa
         return _Partition(ipfs.add(folder), rows, nbytes) if rows else None
 
 
-class _ParquetDataset(Dataset):
+class _ParquetDataset(DatasetReader):
     def __init__(self, content: ContentSource, cid: Cid, manifest: _Manifest) -> None:
         self._content = content
         self._partitions = manifest.partitions
@@ -266,7 +266,7 @@ class _ParquetDataset(Dataset):
         return parquet.ParquetShard(self.columns, data, starts[number + 1] - starts[number])
 
 
-class CampaignDataset(Dataset):
+class CampaignDataset(DatasetReader):
     """A campaign's accepted items and its reference. Each part is verified once and spooled to a temporary file."""
 
     def __init__(self, content: ContentSource, cid: Cid, manifest: Manifest, get_keys: KeyLookup) -> None:
@@ -278,7 +278,7 @@ class CampaignDataset(Dataset):
         counts = [len(entry.accepted) for entry in manifest.entries]
         if manifest.reference:
             counts.append(manifest.reference.count)
-        super().__init__(cid, columns, manifest.licence, sum(counts) * self._width, counts)
+        super().__init__(cid, columns, manifest.license, sum(counts) * self._width, counts)
         self._labels: dict[int, list[int]] = {}
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115

@@ -19,7 +19,7 @@ class FaucetLimitError(HydraError):
     """The faucet has reached a limit for the period."""
 
 
-class Grant(msgspec.Struct, frozen=True):
+class FaucetPayment(msgspec.Struct, frozen=True):
     """A payment to `account`, requested from `host`: a private IP address or a public subnet."""
 
     account: str
@@ -27,7 +27,7 @@ class Grant(msgspec.Struct, frozen=True):
     at: float
 
 
-def admit(earlier: Sequence[Grant], wanted: Grant) -> list[Grant] | None:
+def admit(earlier: Sequence[FaucetPayment], wanted: FaucetPayment) -> list[FaucetPayment] | None:
     """Return the period's grants including `wanted`, or None if its account has one. Raises FaucetLimitError."""
     recent = [grant for grant in earlier if wanted.at - grant.at < PERIOD_SECONDS]
     if any(grant.account == wanted.account for grant in recent):

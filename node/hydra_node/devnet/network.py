@@ -252,7 +252,7 @@ class Devnet:
                 chain = on_failure.enter_context(_launch(spec, port, self.folder / "chain.log"))
                 assert chain.child is not None
                 url = chain.rpc_url
-                supervisor.Record(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)
+                supervisor.PidFile(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)
             deployer = Deployer(self.folder, url)
             is_deployed = deployer.is_deployed()
             # Saved only now, so that a backend which is missing or wrong does not become this devnet's for good.

@@ -139,16 +139,16 @@ class ChainProxy:
 
     async def _fund(self, account: Address) -> None:
         """Fund an account unless it was funded in this period. A retry waits for the first request to finish."""
-        grant = faucet.Grant(to_checksum_address(account), _host.get(), time.time())
+        grant = faucet.FaucetPayment(to_checksum_address(account), _host.get(), time.time())
         async with self._funding:
             try:
                 await asyncio.to_thread(self._pay, grant)
             except HydraError as error:
                 raise RefusalError(str(error)) from error
 
-    def _pay(self, grant: faucet.Grant) -> None:
+    def _pay(self, grant: faucet.FaucetPayment) -> None:
         path = self._directory / "faucet.json"
-        earlier = msgspec.json.decode(path.read_bytes(), type=list[faucet.Grant]) if path.exists() else []
+        earlier = msgspec.json.decode(path.read_bytes(), type=list[faucet.FaucetPayment]) if path.exists() else []
         grants = faucet.admit(earlier, grant)
         if grants:
             # Recorded first, so that neither a crash nor a provoked failure escapes the limits.

@@ -62,7 +62,7 @@ class Service:
         environment = environment_for(self.directory) | {"HYDRA_BOOTSTRAP": "", "HYDRA_RPC": ""}
         child = supervisor.start(f"the devnet's {self.name}", command, self._file("log"), environment=environment)
         address = str(child.wait_for_event("serving", START_SECONDS)["address"])
-        supervisor.Record(child.identity, _Serving(address, wanted)).save(self._file("json"))
+        supervisor.PidFile(child.identity, _Serving(address, wanted)).save(self._file("json"))
         filesystem.write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
         return address
 

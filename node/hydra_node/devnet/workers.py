@@ -48,7 +48,7 @@ class _Worker:
         priority = {"HYDRA_PRIORITY": "normal"}  # the user is waiting for these trainers
         environment = services.environment_for(self.home) | network | password | priority
         child = supervisor.start(f"the devnet's {self.home.name}", command, self.home / "log", environment=environment)
-        supervisor.Record(child.identity, network).save(self.home / _RECORD)
+        supervisor.PidFile(child.identity, network).save(self.home / _RECORD)
         return child
 
 
@@ -104,7 +104,7 @@ def _workers(directory: Path, trainers: int) -> list[_Worker]:
     return workers
 
 
-def _records(directory: Path) -> dict[Path, supervisor.Record[_Network]]:
+def _records(directory: Path) -> dict[Path, supervisor.PidFile[_Network]]:
     """Return the running workers by home. The validator comes last, since a trainer needs it in order to leave."""
     paths = sorted(directory.glob(f"workers/*/{_RECORD}"))
     found = {path.parent: supervisor.find(path, _Network) for path in paths}

@@ -8,7 +8,7 @@ from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.invitations import Invitation
-from hydra_node.gateway.pay.ledger import Ledger, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.server import is_loopback
 from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.session.node import Node
@@ -64,6 +64,6 @@ class GatewayDevices:
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
         path = ledger_path(self._session.reader, Node(self._session).folder)
-        with Ledger.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
+        with PayoutBook.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
             invitations.page_url(db)  # or a mistyped wallet would seem to have no invitations
             yield db

@@ -20,7 +20,7 @@ from hydra_node.gateway.data.budget import Cost
 from hydra_node.gateway.data.relayer import Relayer
 from hydra_node.gateway.data.routes import DataApi
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import Ledger, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.server import Gateway, is_loopback, link, load_certificate
 from hydra_node.p2p.host import Host, parse_listen
@@ -121,10 +121,10 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
         await asyncio.Event().wait()
 
     async def run(report: Listener) -> None:
-        with Ledger.opened(ledger_file, least) as ledger:
+        with PayoutBook.opened(ledger_file, least) as ledger:
             await serve(ledger, report)
 
-    async def serve(ledger: Ledger, report: Listener) -> None:
+    async def serve(ledger: PayoutBook, report: Listener) -> None:
         async with node.exclusive(chain, keys=True) as (host, me), contextlib.AsyncExitStack() as stack:
             payouts = Payouts(chain, host, ledger, report)
             relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)

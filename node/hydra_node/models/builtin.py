@@ -69,7 +69,9 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
     return classification_loss(module(batch["input"]), batch["label"])
 
 
-def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options: TrainingOptions, note: Note) -> Draft:
+def draft(
+    ipfs: IpfsClient, network: SmallModel, data: sharded.DatasetReader, options: TrainingOptions, note: Note
+) -> Draft:
     """Build a network for a dataset, and store the dataset's rows as normalized features.
 
     Raises:
@@ -110,7 +112,7 @@ def draft(ipfs: IpfsClient, network: SmallModel, data: sharded.Dataset, options:
     )
 
 
-def _encode_rows(data: sharded.Dataset, shape: tuple[int, ...]) -> Iterator[EncodedRow]:
+def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...]) -> Iterator[EncodedRow]:
     columns = data.used_columns()
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):

@@ -125,7 +125,7 @@ def _save_widened(tensors: dict[str, Frozen], recipe: NetworkRecipe | ModuleReci
     layouts = {}
     for name, tensor in tensors.items():
         dtype = np.dtype(np.float32) if isinstance(tensor, CompactWeight) else tensor.dtype
-        layouts[name] = serialization.Layout(dtype.name, dtype.itemsize, tensor.shape)
+        layouts[name] = serialization.TensorHeader(dtype.name, dtype.itemsize, tensor.shape)
     header, order = serialization.file_header(layouts, metadata)
     with path.open("wb") as file:
         file.write(header)

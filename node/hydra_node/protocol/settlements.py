@@ -9,7 +9,7 @@ import msgspec
 from hydra_node.chain.bindings.events import AppealDecided, ResultProposed, RoundFailed, RoundSettled, VoteOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp
@@ -45,21 +45,21 @@ class Penalty(NamedTuple):
 
 
 class TrainerStatement(msgspec.Struct, frozen=True):
-    """A trainer's `samples` in certified records so far, all of which are paid, and its `offence`, if any."""
+    """A trainer's `samples` in certified records so far, all of which are paid, and its `offense`, if any."""
 
     account: str
     peer: str = ""
     samples: int = 0
-    offence: str = ""
+    offense: str = ""
 
     def summary(self) -> dict[str, Any]:
         """Return the fields for JSON output."""
-        return {"account": self.account, "samples": self.samples, "offence": self.offence}
+        return {"account": self.account, "samples": self.samples, "offense": self.offense}
 
     def explain(self) -> str:
         """Say what was paid, and why stake was lost."""
         paid = f"{self.samples:,} certified samples paid"
-        return f"{paid}; slashed: it {self.offence}" if self.offence else paid
+        return f"{paid}; slashed: it {self.offense}" if self.offense else paid
 
 
 class SettlementDocument(msgspec.Struct, frozen=True):
@@ -67,7 +67,7 @@ class SettlementDocument(msgspec.Struct, frozen=True):
 
     Attributes:
         leaves: The leaves of the rewards tree.
-        trainers: Everyone who has certified samples or an offence.
+        trainers: Everyone who has certified samples or an offense.
         steps: The number of steps that are paid.
         segments: The number of certificates that cover them.
         model: CID of the parameters after them. Only a closing round names it.
@@ -104,7 +104,7 @@ def round_stage(history: EventStore, job_id: int) -> VoteOpened | ResultProposed
     """Return a job's running vote, or its result that can be appealed, or None between rounds."""
     kinds = (VoteOpened, ResultProposed, RoundSettled, RoundFailed)
     stages = [event for kind in kinds for event in history.find(kind, job_id=job_id)]
-    latest = max(stages, key=Event.position, default=None)
+    latest = max(stages, key=ContractEvent.position, default=None)
     if not isinstance(latest, VoteOpened | ResultProposed):
         return None
     if history.find(AppealDecided, job_id=job_id, vote_id=latest.vote_id):  # the jury has let the result stand

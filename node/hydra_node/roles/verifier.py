@@ -23,7 +23,7 @@ from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepE
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.runner import accusations, verification
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.verification import CertifiedJob, FalseStep, Progress, SavedProgress
+from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, VerifiedState
 from hydra_node.session.node import Node
 from hydra_node.session.operation import if_interrupted
 from hydra_node.system import terminal
@@ -136,7 +136,7 @@ class JobVerification:
 
     async def _start(
         self, host: Host, certified: CertifiedJob, saved: SavedProgress, first: int, stop: int
-    ) -> Progress:
+    ) -> VerifiedState:
         """Return the nearest state from which the range can be reached, and say where it came from."""
         progress = await asyncio.to_thread(saved.nearest, certified, first, stop, self.threads)
         source, origin = "saved", "the state that an earlier run saved"
@@ -147,16 +147,18 @@ class JobVerification:
                 host, self.client, certified, nearer, self.node.folder, threads=self.threads
             )
             if state is not None:
-                progress = Progress(state.step, state)
+                progress = VerifiedState(state.step, state)
                 source, origin = "validator", "a validator's state, which has the certified digest"
         if progress is None:
-            progress = Progress(0, await asyncio.to_thread(TrainState.initial, certified.model.program, self.threads))
+            progress = VerifiedState(
+                0, await asyncio.to_thread(TrainState.initial, certified.model.program, self.threads)
+            )
             source, origin = "initial", "the initial weights"
         step = progress.state.step
         self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))
         return progress
 
-    def _report_success(self, progress: Progress, model: str | None) -> None:
+    def _report_success(self, progress: VerifiedState, model: str | None) -> None:
         stop = progress.state.step
         digest = progress.state.digest().hex()
         text = f"steps {progress.since:,} to {stop - 1:,} are true, and lead to the state {digest}"
@@ -171,10 +173,10 @@ class JobVerification:
         )
         self.report(Notice(text, Topic.INVALID_CERTIFICATE, job=self.number))
 
-    async def _handle_false_step(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
-        culprits = {wallet: offence.value for wallet, offence in false_step.culprits.items()}
-        offences = "; ".join(f"{wallet} {offence}" for wallet, offence in culprits.items())
-        text = f"FAILED: step {state.step:,} is false: {offences}"
+    async def _handle_false_step(self, host: Host, false_step: FalseCertifiedStep, state: TrainState) -> None:
+        culprits = {wallet: offense.value for wallet, offense in false_step.culprits.items()}
+        offenses = "; ".join(f"{wallet} {offense}" for wallet, offense in culprits.items())
+        text = f"FAILED: step {state.step:,} is false: {offenses}"
         self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits))
 
         at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
@@ -196,7 +198,7 @@ class JobVerification:
             return 0
         return sum(self.client.training.trainer(self.number, wallet).allocation for wallet in wallets)
 
-    async def _accuse(self, host: Host, false_step: FalseStep, state: TrainState) -> None:
+    async def _accuse(self, host: Host, false_step: FalseCertifiedStep, state: TrainState) -> None:
         """Accuse a step, and serve the evidence until a final round has judged it."""
         tag = f"verify/{self.number}/evidence"
         cid = await asyncio.to_thread(accusations.publish_evidence, host.ipfs, false_step.charge, state, tag)

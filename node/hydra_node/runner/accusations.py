@@ -29,7 +29,7 @@ from hydra_node.protocol.jobs.segments import (
     read_evidence,
     store_evidence,
 )
-from hydra_node.runner.replay import Offence, false_sample_counts, replay, replay_contribution, sampler_after
+from hydra_node.runner.replay import Offense, false_sample_counts, replay, replay_contribution, sampler_after
 
 _LENGTH_BYTES = 8
 _MAX_CHARGE_BYTES = 2 * MAX_STEP_BYTES  # a step of the largest size leaves room to name its contributors again
@@ -47,9 +47,9 @@ class Charge(msgspec.Struct, frozen=True):
     contributors: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, step: SignedStep, culprits: Mapping[str, Offence]) -> Self:
+    def of(cls, step: SignedStep, culprits: Mapping[str, Offense]) -> Self:
         """Return the narrowest charge that convicts `culprits`, given by peer. A false sum needs the whole step."""
-        if Offence.SUM in culprits.values():
+        if Offense.SUM in culprits.values():
             return cls(step)
         return cls(step, frozenset(culprits))
 
@@ -59,12 +59,12 @@ class Judgment:
     """The outcome of an accusation. One without culprits is dismissed.
 
     Attributes:
-        culprits: The offence of each convicted trainer, by wallet.
+        culprits: The offense of each convicted trainer, by wallet.
         step: The number of the accused step.
         record: The digest of its record, which may or may not be a certified one.
     """
 
-    culprits: Mapping[str, Offence] = field(default_factory=dict)
+    culprits: Mapping[str, Offense] = field(default_factory=dict)
     step: int = 0
     record: bytes = b""
 
@@ -75,7 +75,7 @@ class Case:
 
     Attributes:
         cid: The accuser's file.
-        swarms: The IDs of the job's attempts.
+        swarms: The IDs of the job's launches.
         wallets: The wallet of each trainer's peer.
         slashed: The wallets that had already lost their stake.
     """
@@ -88,8 +88,8 @@ class Case:
     @classmethod
     def of(cls, client: ChainClient, accused: Accused) -> Self:
         enrollment = enrollment_of(client, accused.job_id, before=accused)
-        attempts = head_of(client.history, accused.job_id, before=accused).attempt
-        swarms = frozenset(swarm_id(client, accused.job_id, attempt) for attempt in range(1, attempts + 1))
+        launches = head_of(client.history, accused.job_id, before=accused).launch
+        swarms = frozenset(swarm_id(client, accused.job_id, launch) for launch in range(1, launches + 1))
         return cls(accused.cid, swarms, dict(enrollment.wallets), enrollment.slashed)
 
 
@@ -159,16 +159,16 @@ def judge(ipfs: IpfsClient, job: TrainingJob, model: FlatModel, case: Case) -> J
         found = _find_culprits(job, model, charge, state, slashed)
     except (InvalidEvidenceError, InvalidStepError):
         return Judgment()
-    offences = {case.wallets[peer]: offence for peer, offence in found.items()}
+    offenses = {case.wallets[peer]: offense for peer, offense in found.items()}
     # Otherwise an account without stake could be accused for ever, at no cost.
-    culprits = {wallet: offence for wallet, offence in offences.items() if wallet not in case.slashed}
+    culprits = {wallet: offense for wallet, offense in offenses.items() if wallet not in case.slashed}
     return Judgment(culprits, step.record.step, records.digest(step.record))
 
 
 def _find_culprits(
     job: TrainingJob, model: Model, charge: Charge, state: TrainState, slashed: Collection[str]
-) -> dict[str, Offence]:
-    """Return each culprit's offence by peer. A wrong number of samples convicts without a replay."""
+) -> dict[str, Offense]:
+    """Return each culprit's offense by peer. A wrong number of samples convicts without a replay."""
     record = charge.step.record
     miscounted = false_sample_counts(record)
     if not charge.contributors:

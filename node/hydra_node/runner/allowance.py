@@ -13,7 +13,7 @@ from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.runner.sandboxed import JobSummary
-from hydra_node.system.sandbox.process import CallLimits, Clock
+from hydra_node.system.sandbox.process import CallLimits, TimeBasis
 
 TIME_TOLERANCE = 16  # times as long as this machine takes for equally many operations of a matrix product
 MEMORY_TOLERANCE = 2
@@ -37,7 +37,7 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
     parsed = input_bytes - weights
     seconds = weights / _SLOWEST_LOADING + parsed / _SLOWEST_PARSING + samples * _SECONDS_PER_SAMPLE
     memory = _DECODED_SIZE * min(parsed, PROGRAM_EXTRA_BYTES)
-    return CallLimits(BASE_SECONDS + seconds, BASE_BYTES + memory, Clock.CPU)
+    return CallLimits(BASE_SECONDS + seconds, BASE_BYTES + memory, TimeBasis.CPU)
 
 
 @dataclass

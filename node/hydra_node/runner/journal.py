@@ -4,7 +4,7 @@ A journal is a folder with three kinds of file, each written atomically:
 
     state-N      a checkpoint of the state after N steps
     step-N       the record, votes and result of step N
-    view-A-N     view N of attempt A, against which the votes are checked
+    view-A-N     view N of launch A, against which the votes are checked
 
 Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
 
@@ -66,8 +66,8 @@ def step_file(step: int) -> str:
     return f"step-{step}"
 
 
-def view_file(attempt: int, number: int) -> str:
-    return f"view-{attempt}-{number}"
+def view_file(launch: int, number: int) -> str:
+    return f"view-{launch}-{number}"
 
 
 def parse_entry(data: bytes | memoryview) -> Entry:
@@ -93,29 +93,29 @@ class Journal:
         """Return the steps of the checkpoints, in ascending order."""
         return self._numbers("state")
 
-    def add_step(self, attempt: int, views: Sequence[Entry], entry: Entry) -> None:
-        """Store the next step with all `views` of its attempt so far.
+    def add_step(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
+        """Store the next step with all `views` of its launch so far.
 
         This replaces the same step of an abandoned branch, and drops the checkpoints that followed from that one.
         Nothing else ever deletes a step beyond the head, so a validator keeps whatever it has signed for.
         """
         self._delete(state_file(step) for step in self.states() if step > entry.record.step)
-        self.add_proof(attempt, views, entry)
+        self.add_proof(launch, views, entry)
 
-    def add_proof(self, attempt: int, views: Sequence[Entry], entry: Entry) -> None:
+    def add_proof(self, launch: int, views: Sequence[Entry], entry: Entry) -> None:
         """Like `add_step`, for the step that leads to a state which the journal already has."""
         if views and views[:1] != self._views[:1]:
-            self._delete(name for name in self._names() if self._is_leftover(name, attempt))
+            self._delete(name for name in self._names() if self._is_leftover(name, launch))
         for number, view in enumerate(views, start=1):
             if self._views[number - 1 : number] != [view]:
-                self.write(view_file(attempt, number), messages.pack_entries([view]))
+                self.write(view_file(launch, number), messages.pack_entries([view]))
         self._views = list(views)
         self.write(step_file(entry.record.step), messages.pack_entries([entry]))
 
-    def _is_leftover(self, name: str, attempt: int) -> bool:
-        """Return whether a file is a view of another attempt, or one that an earlier process did not finish."""
+    def _is_leftover(self, name: str, launch: int) -> bool:
+        """Return whether a file is a view of another launch, or one that an earlier process did not finish."""
         if FILE_NAME.fullmatch(name):
-            return name.startswith("view-") and not name.startswith(f"view-{attempt}-")
+            return name.startswith("view-") and not name.startswith(f"view-{launch}-")
         with contextlib.suppress(FileNotFoundError):  # another thread has just renamed it
             return (self.folder / name).stat().st_mtime < self._opened_at
         return False
@@ -152,18 +152,18 @@ class Journal:
         """Return a stored step or view. Raises FileNotFoundError or InvalidStepError."""
         return parse_entry(filesystem.read_shared(self.folder / name))
 
-    def read_step(self, attempt: int, step: int, known_views: int) -> tuple[list[Entry], Entry]:
+    def read_step(self, launch: int, step: int, known_views: int) -> tuple[list[Entry], Entry]:
         """Return the views after the first `known_views`, and the step that follows them. Raises like `entry`."""
         entry = self.entry(step_file(step))
         numbers = range(known_views + 1, entry.record.view + 1)
-        return [self.entry(view_file(attempt, number)) for number in numbers], entry
+        return [self.entry(view_file(launch, number)) for number in numbers], entry
 
     def proof(self, head: Head) -> list[Entry]:
-        """Return the views and the step that locate the head in its attempt's log; empty if any is missing."""
+        """Return the views and the step that locate the head in its launch's log; empty if any is missing."""
         try:
             if head.step == head.first_step:
-                return [self.entry(view_file(head.attempt, 1))]
-            views, last = self.read_step(head.attempt, head.step - 1, 0)
+                return [self.entry(view_file(head.launch, 1))]
+            views, last = self.read_step(head.launch, head.step - 1, 0)
         except (FileNotFoundError, InvalidStepError):
             return []
         return [*views, Entry(last.record, last.commit_proof)]
@@ -225,7 +225,7 @@ LINK_SHARE = 32  # a transfer may get only this part of the slowest uplink, if a
 MIN_WASTED_SECONDS = 0.5  # by any failure
 MAX_PARALLEL = 4  # fetches of one thing
 PARALLEL_STEP_BYTES = 256 << 20  # allow more fetches of a small step
-MAX_VIEWS = 4096  # of one attempt
+MAX_VIEWS = 4096  # of one launch
 MAX_NEW_VIEWS = 256  # between two steps
 MAX_VIEW_BYTES = 80 << 10
 CHECKPOINT_STEPS = 16  # at least, between a validator's checkpoints, so that one outlives its download
@@ -240,22 +240,22 @@ class UnavailableError(HydraError):
     """A peer did not deliver a file of its journal."""
 
 
-class Activity(Enum):
+class PeerActivity(Enum):
     """What a peer does for the job."""
 
     TRAINING = "training"
     """It is a member of a swarm that has a quorum, or is about to found one."""
     WAITING = "waiting"
-    """It would take part in a new attempt."""
+    """It would take part in a new launch."""
     SERVING = "serving"
     """It only serves its journal: a validator, or a trainer that has paused or is exiting."""
 
 
 class JournalStatus(msgspec.Struct, frozen=True):
-    """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `attempt`."""
+    """A peer's claim about itself: its journal holds the first `steps` steps, the latest from `launch`."""
 
-    activity: Activity = Activity.SERVING
-    attempt: _Count = 0
+    activity: PeerActivity = PeerActivity.SERVING
+    launch: _Count = 0
     steps: _Count = 0
     states: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=8)] = ()
 
@@ -268,7 +268,7 @@ class _Request(msgspec.Struct, frozen=True):
 
 
 def protocol_of(swarm: bytes) -> str:
-    """Return the name of a job's journal protocol, given `swarm_id` for its attempt 0."""
+    """Return the name of a job's journal protocol, given `swarm_id` for its launch 0."""
     return f"journal/1/{swarm.hex()}"
 
 
@@ -440,13 +440,13 @@ class PeerJournals:
         self._spent[peer] += 2 * wasted * self._peer_count
 
     async def read_step(
-        self, peer: str, attempt: int, step: int, known_views: int, certified: bytes = b""
+        self, peer: str, launch: int, step: int, known_views: int, certified: bytes = b""
     ) -> tuple[list[Entry], Entry]:
         """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
 
         Args:
             peer: Whom to ask.
-            attempt: The attempt to which they belong.
+            launch: The launch to which they belong.
             step: The step's number.
             known_views: How many views the caller has.
             certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.
@@ -463,10 +463,10 @@ class PeerJournals:
         if entry.record.view > last_view:
             raise InvalidStepError(f"too many views precede step {step}")
         numbers = range(known_views + 1, entry.record.view + 1)
-        return [await self._read_view(peer, attempt, number) for number in numbers], entry
+        return [await self._read_view(peer, launch, number) for number in numbers], entry
 
-    async def _read_view(self, peer: str, attempt: int, number: int) -> Entry:
-        view = parse_entry(await self.read(peer, view_file(attempt, number), MAX_VIEW_BYTES))
+    async def _read_view(self, peer: str, launch: int, number: int) -> Entry:
+        view = parse_entry(await self.read(peer, view_file(launch, number), MAX_VIEW_BYTES))
         if not isinstance(view.record, ViewRecord) or view.result:
             raise InvalidStepError(f"view {number} is no view")
         return view

@@ -26,7 +26,7 @@ from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 
 
-class Offence(Enum):
+class Offense(Enum):
     """What a culprit did. Each value completes a sentence that begins with its name."""
 
     SAMPLES = "claimed other samples than it was assigned"
@@ -41,11 +41,11 @@ class Verdict:
     """The outcome of a replay.
 
     Attributes:
-        culprits: The offence of each peer that signed something false. Empty if the step is true.
+        culprits: The offense of each peer that signed something false. Empty if the step is true.
         result: The step's true result, or None if a contribution was false or only one was replayed.
     """
 
-    culprits: dict[str, Offence]
+    culprits: dict[str, Offense]
     result: Vector | None = None
 
 
@@ -82,9 +82,9 @@ def replay_in_parts(
     for index, peer in enumerate(record.contributors):
         if record.samples[index] and peer not in culprits:
             computed = _recompute(model, samples, state, record, peer)
-            offence = _judge_contribution(record, index, computed)
-            if offence is not None:
-                culprits[peer] = offence
+            offense = _judge_contribution(record, index, computed)
+            if offense is not None:
+                culprits[peer] = offense
             vectors.sum_into(total, [computed.vector], [weights[index]], initial=total)
             yield None
     if culprits:
@@ -92,7 +92,7 @@ def replay_in_parts(
         return
 
     result = quantize(total, CODECS[spec.codec], rounding_key(record.step))
-    yield Verdict(dict.fromkeys(_false_owners(step, result), Offence.SUM), result)
+    yield Verdict(dict.fromkeys(_false_owners(step, result), Offense.SUM), result)
 
 
 def replay_contribution(
@@ -100,14 +100,14 @@ def replay_contribution(
 ) -> Verdict:
     """Recompute only what `peer` contributed to a checked step. `replay` convicts whomever this does."""
     computed = _recompute(model, samples, state, record, peer)
-    offence = _judge_contribution(record, record.contributors.index(peer), computed)
-    return Verdict({} if offence is None else {peer: offence})
+    offense = _judge_contribution(record, record.contributors.index(peer), computed)
+    return Verdict({} if offense is None else {peer: offense})
 
 
-def false_sample_counts(record: StepRecord) -> dict[str, Offence]:
+def false_sample_counts(record: StepRecord) -> dict[str, Offense]:
     """Return the contributors that claim other samples than they were assigned. That takes no computation."""
     claims = zip(record.contributors, record.samples, strict=True)
-    return {peer: Offence.SAMPLES for peer, count in claims if count != length(record.ranges.get(peer, ()))}
+    return {peer: Offense.SAMPLES for peer, count in claims if count != length(record.ranges.get(peer, ()))}
 
 
 def sampler_after(spec: TrainingSpec, state: TrainState, record: StepRecord) -> SamplerState:
@@ -133,16 +133,16 @@ def _recompute(model: Model, samples: SampleSource, state: TrainState, record: S
     return computed._replace(vector=quantize(computed.vector, CODECS[spec.codec], rounding_key(record.step, ranges)))
 
 
-def _judge_contribution(record: StepRecord, index: int, computed: Gradient) -> Offence | None:
+def _judge_contribution(record: StepRecord, index: int, computed: Gradient) -> Offense | None:
     peer = record.contributors[index]
     if record.contribution_digests[index] != vectors.vector_digest(computed.vector):
-        return Offence.GRADIENT
+        return Offense.GRADIENT
     # Trainers measure norms while they hash, in an order that may differ between machines.
     true_norm = norm(computed.vector)
     if not true_norm / vectors.NORM_SLACK <= record.norm_of(peer) <= true_norm * vectors.NORM_SLACK:
-        return Offence.NORM
+        return Offense.NORM
     if record.attachments[index] != attachment(computed, record.swarm, record.step, peer):
-        return Offence.EXECUTION
+        return Offense.EXECUTION
     return None
 
 

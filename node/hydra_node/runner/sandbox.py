@@ -40,7 +40,13 @@ from hydra_node.runner.allowance import BASE_BYTES, COMPILE_SECONDS, TIME_TOLERA
 from hydra_node.system import allocator
 from hydra_node.system.sandbox import wire
 from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CallLimits, Child, Clock, CouldNotCheckError, LimitExceededError
+from hydra_node.system.sandbox.process import (
+    CallLimits,
+    CouldNotCheckError,
+    LimitExceededError,
+    SandboxProcess,
+    TimeBasis,
+)
 
 MAX_CRASHES = 3  # in one call
 
@@ -85,7 +91,7 @@ class JobSandbox:
         self.is_closed = False
         self._job: _Job | None = None
         self._reach = Reach.CPU
-        self._child: Child | None = None
+        self._child: SandboxProcess | None = None
         self._allowance: Allowance | None = None  # set once the child has loaded the job
         self._turn = threading.RLock()
         self._starting = threading.Lock()
@@ -123,14 +129,14 @@ class JobSandbox:
                 blocks = BlockService(ipfs)
                 blocks.allow(spec.program, spec.dataset)
                 self._job = _Job(blocks, spec, input_bytes(ipfs, spec), worker)
-            summary = self._persist(lambda _job, allowance: allowance.summary)
+            summary = self._retry(lambda _job, allowance: allowance.summary)
         program = _SandboxedProgram(spec, summary.manifest, summary.operations, self)
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
 
     def read(self, call: partial[T], samples: int = 0) -> T:
         """Call a function in the child that reads the open job's files, or some of its `samples`."""
-        return self._persist(lambda job, allowance: self._ask(call, _limits(job, allowance, samples)))
+        return self._retry(lambda job, allowance: self._ask(call, _limits(job, allowance, samples)))
 
     def convert(self, call: partial[T], memory: int) -> T:
         """Like `read`, for a function that briefly takes `memory` more bytes."""
@@ -142,7 +148,7 @@ class JobSandbox:
             self._ask(partial(allocator.release_freed_memory), limits)
             return result
 
-        return self._persist(attempt)
+        return self._retry(attempt)
 
     def compute(self, call: partial[T], buckets: Sequence[int]) -> T:
         """Call a function of `sandboxed` that runs the gradient graph of each of the `buckets`."""
@@ -159,7 +165,7 @@ class JobSandbox:
             return result
 
         cancellation_check.get()()
-        return self._persist(attempt)
+        return self._retry(attempt)
 
     def close(self) -> None:
         """Kill the child for good, which returns its memory. This also ends a call in another thread."""
@@ -178,7 +184,7 @@ class JobSandbox:
     def _read_samples(self, indices: Indices) -> Samples:
         return self.read(partial(sandboxed.read_samples, indices), len(indices))
 
-    def _persist(self, attempt: Callable[[_Job, Allowance], T]) -> T:
+    def _retry(self, attempt: Callable[[_Job, Allowance], T]) -> T:
         """Repeat an attempt in new children, until it succeeds or the job is to blame."""
         crashes = 0
         with self._turn:
@@ -246,7 +252,7 @@ class JobSandbox:
         return self._job.blocks.serve(query)
 
     def _check_machine(self) -> float:
-        return self._ask(partial(sandboxed.check_machine), CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES, Clock.CPU))
+        return self._ask(partial(sandboxed.check_machine), CallLimits(COMPILE_SECONDS, 2 * BASE_BYTES, TimeBasis.CPU))
 
     def _ask(self, call: partial[T], limits: CallLimits) -> T:
         child = self._running_child()
@@ -264,13 +270,13 @@ class JobSandbox:
             raise outcome.error()
         return outcome
 
-    def _running_child(self) -> Child:
+    def _running_child(self) -> SandboxProcess:
         with self._starting:
             if self.is_closed:
                 raise CancelledError
             if self._child is None:
                 grant = Grant(self._reach, serve=self._serve, kernels=compile_kernels)
-                self._child = Child.start(grant, sandboxed.__name__)
+                self._child = SandboxProcess.start(grant, sandboxed.__name__)
             return self._child
 
     def _kill(self) -> None:

@@ -38,7 +38,7 @@ from hydra_node.protocol.jobs.segments import (
 )
 from hydra_node.runner.accusations import Charge
 from hydra_node.runner.journal import Journal, PeerJournals, protocol_of
-from hydra_node.runner.replay import Offence, replay, sampler_after
+from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system import filesystem
 
@@ -50,7 +50,7 @@ _SAVED_NAME = re.compile(r"steps-([0-9]{1,10})-([0-9]{1,10})")
 
 
 @dataclass(frozen=True, slots=True)
-class Progress:
+class VerifiedState:
     """A state, and the step `since` which this machine has replayed everything that led to it."""
 
     since: int
@@ -58,11 +58,11 @@ class Progress:
 
 
 @dataclass(frozen=True, slots=True)
-class FalseStep:
-    """The `charge` against a certified step that a replay refutes, and the offence of each culprit by wallet."""
+class FalseCertifiedStep:
+    """The `charge` against a certified step that a replay refutes, and the offense of each culprit by wallet."""
 
     charge: Charge
-    culprits: Mapping[str, Offence]
+    culprits: Mapping[str, Offense]
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +75,7 @@ class CertifiedJob:
         samples: Its training split.
         head: Its certificates.
         wallets: The wallet of each trainer's peer.
-        swarms: The ID of each attempt's swarm, by the attempt's number.
+        swarms: The ID of each launch's swarm, by the launch's number.
         ipfs: Provides the certified segments.
     """
 
@@ -95,7 +95,7 @@ class CertifiedJob:
         pin_inputs(ipfs, spec, tag)
         model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
         head = head_of(client.history, job_id)
-        swarms = {attempt: swarm_id(client, job_id, attempt) for attempt in range(1, head.attempt + 1)}
+        swarms = {launch: swarm_id(client, job_id, launch) for launch in range(1, head.launch + 1)}
         return cls(job_id, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 
     def steps(self, first: int, stop: int) -> Iterator[SignedStep]:
@@ -123,7 +123,7 @@ class CertifiedJob:
 
     def _check(self, step: SignedStep, certification: Certification) -> None:
         spec = self.model.program.spec
-        check_signed(step, {self.swarms[certification.attempt]}, self.wallets, spec.parameters)
+        check_signed(step, {self.swarms[certification.launch]}, self.wallets, spec.parameters)
         # Nobody signs the weights of the sum, so a replay takes them as given.
         if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
             raise InvalidStepError(f"step {step.record.step} weighs its contributions wrongly")
@@ -135,7 +135,7 @@ class SavedProgress:
 
     folder: Path
 
-    def nearest(self, certified: CertifiedJob, first: int, stop: int, threads: int = 1) -> Progress | None:
+    def nearest(self, certified: CertifiedJob, first: int, stop: int, threads: int = 1) -> VerifiedState | None:
         """Return the furthest progress that is of use for the steps from `first` to before `stop`. Blocking."""
         usable = [(step, since) for since, step in self._spans() if since <= first and step <= stop]
         for step, since in sorted(usable, reverse=True):
@@ -143,10 +143,10 @@ class SavedProgress:
             with contextlib.suppress(InvalidStateError):
                 state = TrainState.from_bytes(certified.model.program, data, threads)
                 if state.digest() == certified.state_digest(step):
-                    return Progress(since, state)
+                    return VerifiedState(since, state)
         return None
 
-    def save(self, progress: Progress) -> None:
+    def save(self, progress: VerifiedState) -> None:
         """Save progress atomically, and delete what it supersedes. Blocking."""
         if progress.state.step == progress.since:
             return
@@ -167,12 +167,12 @@ class SavedProgress:
 
 async def verify(
     certified: CertifiedJob,
-    progress: Progress,
+    progress: VerifiedState,
     stop: int,
     *,
     saved: SavedProgress,
     on_step: Callable[[int], None],
-) -> FalseStep | None:
+) -> FalseCertifiedStep | None:
     """Replay certified steps until `stop` of them are done, or one is false.
 
     Args:
@@ -211,13 +211,13 @@ async def verify(
     return false_step
 
 
-def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[SignedStep]) -> FalseStep | None:
+def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[SignedStep]) -> FalseCertifiedStep | None:
     """Replay the next step, and apply it to `state` unless it is false."""
     step = next(steps)
     verdict = replay(certified.model, certified.samples, state, step)
     if verdict.culprits:
-        culprits = {certified.wallets[peer]: offence for peer, offence in verdict.culprits.items()}
-        return FalseStep(Charge.of(step, verdict.culprits), culprits)
+        culprits = {certified.wallets[peer]: offense for peer, offense in verdict.culprits.items()}
+        return FalseCertifiedStep(Charge.of(step, verdict.culprits), culprits)
     assert verdict.result is not None
     state.apply(verdict.result, sampler_after(certified.model.program.spec, state, step.record))
     return None

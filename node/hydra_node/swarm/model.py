@@ -45,7 +45,7 @@ class Parts(NamedTuple):
     buffers: Vector  # their change
 
 
-class Layout:
+class VectorLayout:
     """The positions of the `Parts`, given the number of `elements`, `parameters`, `metrics` and elements of `buffers`.
 
     With a `lossy` codec, each value outside the gradient has a quantization block to itself. It then keeps its sign and
@@ -120,7 +120,9 @@ class LoopModel:
 
         elements = sum(each.numel() for each in self._parameters)
         buffer_elements = sum(each.numel() for each in self._buffers)
-        self.layout = Layout(elements, len(self._parameters), len(self.metrics), buffer_elements, lossy=job.is_lossy)
+        self.layout = VectorLayout(
+            elements, len(self._parameters), len(self.metrics), buffer_elements, lossy=job.is_lossy
+        )
         self._outer_velocity = torch.zeros(elements if job.local_steps > 1 else 0)
 
     @classmethod

@@ -49,7 +49,7 @@ class ProcessFailedError(HydraError):
     """A process exited or ran out of time before it did what was awaited."""
 
 
-class Identity(msgspec.Struct, frozen=True):
+class ProcessIdentity(msgspec.Struct, frozen=True):
     """Names one process. The system reuses PIDs, so a PID alone could name a stranger by the time of a signal."""
 
     pid: int
@@ -98,21 +98,21 @@ class Identity(msgspec.Struct, frozen=True):
         return not members
 
 
-class Record(msgspec.Struct, Generic[T], frozen=True):
+class PidFile(msgspec.Struct, Generic[T], frozen=True):
     """The file by which later commands find a process. `details` say what it serves, and must hold no secret."""
 
-    process: Identity
+    process: ProcessIdentity
     details: T
 
     def save(self, path: Path) -> None:
         filesystem.write_private(path, msgspec.json.encode(self))
 
 
-def find(path: Path, details: type[T]) -> Record[T] | None:
+def find(path: Path, details: type[T]) -> PidFile[T] | None:
     """Return the record in `path` if its process is still running. Raises HydraError if the file is unreadable."""
     try:
-        record = msgspec.json.decode(filesystem.read_shared(path), type=Record[object])
-        found = Record(record.process, msgspec.convert(record.details, details))
+        record = msgspec.json.decode(filesystem.read_shared(path), type=PidFile[object])
+        found = PidFile(record.process, msgspec.convert(record.details, details))
     except FileNotFoundError:
         return None
     except (msgspec.DecodeError, RecursionError, OSError) as error:
@@ -156,7 +156,7 @@ class Child:
 
     name: str
     process: subprocess.Popen[bytes]
-    identity: Identity
+    identity: ProcessIdentity
     _log: _Lines
     _output: _Lines
 
@@ -207,7 +207,7 @@ class Child:
         return ProcessFailedError(what, remedy=self._see_log())
 
     def stop(self) -> None:
-        """Stop the process with its descendants; see `Identity.stop`."""
+        """Stop the process with its descendants; see `ProcessIdentity.stop`."""
         self.identity.stop()
         self.process.wait()
 
@@ -255,7 +255,7 @@ def start(
     assert process.stdin is not None
     with contextlib.suppress(OSError), process.stdin as pipe:  # an early exit is reported by the wait
         pipe.write(secret)
-    identity = Identity(process.pid, _started_at(process.pid) or "")
+    identity = ProcessIdentity(process.pid, _started_at(process.pid) or "")
     return Child(name, process, identity, new_errors, new_events)
 
 

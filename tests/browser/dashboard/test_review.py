@@ -10,7 +10,7 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger, Place, Screen
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
 from hydra_node.roles.sponsor.campaigns.review.screening import unscreened
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.ipfs.datasets import picture, write_files
@@ -50,13 +50,13 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     chromium = require_browser()
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
-    ledger = Ledger(folder / "ledger")
+    ledger = ReviewStore(folder / "ledger")
     deliveries = [deliver(each, *SUBMISSIONS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
     for delivery in deliveries:
         ledger.add_delivery(delivery)
     ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
-    ledger.add_findings(1, Screen.MODERATION, {Place(1, 1): ["hate speech"]})
-    ledger.add_findings(1, Screen.PERSONAL_DATA, {Place(1, 5): ["e-mail address"]})
+    ledger.add_findings(1, Screen.MODERATION, {ItemPosition(1, 1): ["hate speech"]})
+    ledger.add_findings(1, Screen.PERSONAL_DATA, {ItemPosition(1, 5): ["e-mail address"]})
     watcher = MagicMock(poll=MagicMock(return_value=snapshot()))
     server = Dashboard(watcher, MagicMock(), MagicMock(), ReviewDesk(ledger, lambda: [sponsor], "key"), "secret")
     background = Background()

@@ -112,7 +112,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
     expect(page.locator("#job-audits")).to_contain_text("Pay is settled for 100 steps.", timeout=TIMEOUT_MS)
     for text in ("100 of 100 steps", "138 HYDRA"):  # 128 of pay and 10 of fees
         expect(page.locator("#job-summary")).to_contain_text(text)
-    expect(page.locator("#job-audits")).to_contain_text("No offence found")
+    expect(page.locator("#job-audits")).to_contain_text("No offense found")
     expect(page.locator("#job-shares")).to_contain_text("signatures checked. Validators are paid to replay a secret 10")
     expect(page.locator("#job-shares .flag").last).to_have_attribute(
         "title", re.compile("Step 100"), timeout=TIMEOUT_MS

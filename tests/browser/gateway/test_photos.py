@@ -17,7 +17,7 @@ from playwright.sync_api import Page, expect
 
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import images
 from hydra_node.datasets.items import pack
@@ -85,7 +85,7 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
                 found = to_items(table, schema)
             reference = str(await sponsor.add(pack(schema, found)))
             wants = parse_wants(WANTS[schema.modality], schema)
-            terms = {"licences": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
+            terms = {"licenses": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
             terms |= {"wants": wants, "reference_counts": count_reference(schema, wants, found)}
             policy = CampaignPolicy.from_fields(
                 title=title, item_schema=schema, reference=reference, price_wei=10**20, **terms
@@ -99,7 +99,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path)
 
 
-def wait_for_events(background: Background, client: ChainClient, kind: type[Event], count: int) -> None:
+def wait_for_events(background: Background, client: ChainClient, kind: type[ContractEvent], count: int) -> None:
     def has_all() -> bool:
         client.history.refresh()
         return len(client.history.find(kind)) == count

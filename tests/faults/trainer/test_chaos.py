@@ -100,7 +100,7 @@ async def test_chaos_loses_no_step_or_sample(tmp_path: Path, monkeypatch: pytest
 
         loaded = await asyncio.to_thread(load, world.client(0), world.host.ipfs, job)
         head = await asyncio.to_thread(world.head, job)
-        assert head.attempt == 1, "the committee restarted although a majority was always running"
+        assert head.launch == 1, "the committee restarted although a majority was always running"
         check_samples(spec, await asyncio.to_thread(world.certified_records, job))
         await world.stop()
 

@@ -99,7 +99,7 @@ def test_staking_by_role(network: Network) -> None:
     assert client.stakes.stake_of(Role.VALIDATOR, client.address) == 0
     asked = client.stakes.request_withdraw(Role.TRAINER, 50 * HYDRA).event(WithdrawRequested)
     account = client.stakes.account_of(Role.TRAINER, client.address)
-    assert (account.thawing, account.ready_at) == (50 * HYDRA, asked.ready_at)
+    assert (account.unbonding, account.ready_at) == (50 * HYDRA, asked.ready_at)
 
 
 def test_account_without_gas_raises_insufficient_funds(network: Network) -> None:

@@ -35,7 +35,9 @@ def testnet(anvil_network: Network, tmp_path_factory: pytest.TempPathFactory) ->
     """The deployer's client, which holds all tokens."""
     sender = anvil_network.client().sender
     assert sender is not None
-    parameters = plan.Parameters("testnet", token=deploy_stablecoin(sender), drand_key=drand.PUBLIC_KEY, thaw_seconds=7)
+    parameters = plan.Parameters(
+        "testnet", token=deploy_stablecoin(sender), drand_key=drand.PUBLIC_KEY, unbond_seconds=7
+    )
     deployment = deploy(anvil_network.rpc, sender, tmp_path_factory.mktemp("testnet") / "deployment.json", parameters)
     return ChainClient(anvil_network.rpc, deployment, sender)
 
@@ -46,7 +48,7 @@ def test_a_genuine_deployment_is_verified_and_names_whom_its_users_trust(testnet
     assert f"the issuer of the token {testnet.token.address}" in said
     assert "replaced drand's key" in said
     assert "testnet profile: stake counts after 120 s" in said
-    assert said.endswith("after 420 s\nthe deployer's choice of 7 for thaw_seconds, which is usually 900")
+    assert said.endswith("after 420 s\nthe deployer's choice of 7 for unbond_seconds, which is usually 900")
 
 
 def test_genuine_code_with_an_extra_controller_is_refused(

@@ -4,7 +4,7 @@ import pytest
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accused, AccuserRewarded, Certified, Restarted, RoundSettled
-from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
+from hydra_node.chain.bindings.structs import Certificate, Launch, Result, TrainingTerms
 from hydra_node.chain.contracts.actions import open_job, stake
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance, current_phase
@@ -37,18 +37,18 @@ def certificate(step: int) -> Certificate:
 
 
 def test_the_digest_of_each_move_becomes_the_link(validator: ChainClient, job: int) -> None:
-    attempt = Attempt([validator.address], [validator.training.address], opens_at=5)
-    restarted = make_move(validator, job, attempt).event(Restarted)
+    launch = Launch([validator.address], [validator.training.address], opens_at=5)
+    restarted = make_move(validator, job, launch).event(Restarted)
     certified = make_move(validator, job, certificate(5)).event(Certified)
-    assert (restarted.number, restarted.step, restarted.attempt) == (1, 0, attempt)
-    assert (certified.attempt, certified.certificate, certified.signers) == (1, certificate(5), 1)
-    assert restarted.link == move_digest(validator.deployment, job, bytes(32), attempt)
+    assert (restarted.number, restarted.step, restarted.launch) == (1, 0, launch)
+    assert (certified.launch, certified.certificate, certified.signers) == (1, certificate(5), 1)
+    assert restarted.link == move_digest(validator.deployment, job, bytes(32), launch)
     assert certified.link == move_digest(validator.deployment, job, restarted.link, certificate(5))
 
 
 def test_a_signature_has_a_signer_only_if_the_contract_accepts_it(validator: ChainClient, job: int) -> None:
-    attempt = Attempt([validator.address], [], opens_at=0)
-    digest = move_digest(validator.deployment, job, bytes(32), attempt)
+    launch = Launch([validator.address], [], opens_at=0)
+    digest = move_digest(validator.deployment, job, bytes(32), launch)
     signature = validator.sign_message(digest)
     r, s, v = signature[:32], signature[32:64], signature[64]
     mirrored = r + (CURVE_ORDER - int.from_bytes(s)).to_bytes(32) + bytes([55 - v])
@@ -57,11 +57,11 @@ def test_a_signature_has_a_signer_only_if_the_contract_accepts_it(validator: Cha
     for malformed in (b"", r + s, signature + b"\0", mirrored, *other_recovery_ids, *invalid_points):
         assert signer_of(digest, malformed) is None
         with pytest.raises(RevertedError):
-            validator.training.restart(job, attempt, malformed)
+            validator.training.restart(job, launch, malformed)
     assert signer_of(digest, signature) == validator.address
-    validator.training.restart(job, attempt, signature)
+    validator.training.restart(job, launch, signature)
     with pytest.raises(RevertedError, match="another move came first"):
-        validator.training.restart(job, attempt, signature)
+        validator.training.restart(job, launch, signature)
 
 
 def test_projection_and_phase_follow_two_closing_rounds(network: Network, validator: ChainClient, job: int) -> None:
@@ -70,7 +70,7 @@ def test_projection_and_phase_follow_two_closing_rounds(network: Network, valida
     trainer.training.bind_peer(b"k" * 32, bytes(64))
     trainer.training.join(job)
     assert current_phase(trainer, job).label == "waiting for trainers"
-    make_move(validator, job, Attempt([trainer.address], [], opens_at=0))
+    make_move(validator, job, Launch([trainer.address], [], opens_at=0))
     assert current_phase(trainer, job).label == "training"
     make_move(validator, job, certificate(TERMS.steps))
     assert current_phase(trainer, job).label == "waiting for validators"

@@ -45,7 +45,7 @@ def test_stake_unstake_and_balance_agree(hydra: Command) -> None:
     assert after["stake_wei"]["trainer"] - before["stake_wei"]["trainer"] == 100 * 10**18
     leaving = last_line(hydra("unstake", "40 HYDRA", "--json").stdout)
     assert leaving["amount_wei"] == 40 * 10**18
-    assert last_line(hydra("balance", "--json").stdout)["thawing_wei"]["trainer"] == 40 * 10**18
+    assert last_line(hydra("balance", "--json").stdout)["unbonding_wei"]["trainer"] == 40 * 10**18
 
 
 def test_status_lists_every_contract(hydra: Command) -> None:

@@ -45,7 +45,7 @@ def dataset(tmp_path: Path) -> str:
         payload = items.pack(SCHEMA, from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
         stored = import_file(io.BytesIO(payload), store.put)
         entries.append(entry_of(stored, number, accepted))
-    manifest = Manifest(schema=SCHEMA, licence="CC0-1.0", rule="a rule", entries=tuple(entries))
+    manifest = Manifest(schema=SCHEMA, license="CC0-1.0", rule="a rule", entries=tuple(entries))
     return str(node(store, manifest.to_node()))
 
 
@@ -127,7 +127,7 @@ def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
     sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
     payload = import_file(io.BytesIO(sealed), store.put)
     entry = entry_of(payload, 1, (0, 4))
-    dataset = str(node(store, Manifest(schema=SCHEMA, licence="MIT", rule="r", entries=(entry,)).to_node()))
+    dataset = str(node(store, Manifest(schema=SCHEMA, license="MIT", rule="r", entries=(entry,)).to_node()))
 
     ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
     (opened,) = run_json(tmp_path, "dataset", "open", dataset, "--yes")

@@ -49,7 +49,7 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
             shown = json.loads(hydra("job", "show", str(number), "--json").stdout)
     assert 2010 * HYDRA - refund == plan["cost_wei"]
     assert shown["state"] == "settled" and shown["pay"][0]["samples"] == 4 * plan["spec"]["global_batch"]
-    assert (shown["certified_steps"], shown["attempt"], shown["accusations"]) == (4, 1, [])
+    assert (shown["certified_steps"], shown["launch"], shown["accusations"]) == (4, 1, [])
     assert hydra("unstake", "100 HYDRA", "--wallet", "tom").returncode == 0
 
 

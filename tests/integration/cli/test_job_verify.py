@@ -18,7 +18,7 @@ from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.runner import verification
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.verification import CertifiedJob, Progress, SavedProgress
+from hydra_node.runner.verification import CertifiedJob, SavedProgress, VerifiedState
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -90,7 +90,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: Job
     first, *later = certified.head.certifications
     forged = first._replace(certificate=replace(first.certificate, state=bytes(32)))
     lying = replace(certified, head=replace(certified.head, certifications=(forged, *later)))
-    progress, saved = Progress(0, TrainState.initial(program)), SavedProgress(cluster.folder / "saved")
+    progress, saved = VerifiedState(0, TrainState.initial(program)), SavedProgress(cluster.folder / "saved")
     with pytest.raises(InvalidStepError, match="does not follow"):
         await verification.verify(lying, progress, STEPS, saved=saved, on_step=lambda _: None)
 
@@ -130,7 +130,7 @@ async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> No
         assert reward.amount == 25 * HYDRA
         await cluster.spawn(Node("accuser"), NODE, "unstake", "25 HYDRA")
         await cluster.exits("accuser")
-        assert cluster.client.stakes.account_of(Role.TRAINER, cluster.addresses["accuser"]).thawing == 25 * HYDRA
+        assert cluster.client.stakes.account_of(Role.TRAINER, cluster.addresses["accuser"]).unbonding == 25 * HYDRA
 
         await cluster.command("job", "export", "1", "--out", str(tmp_path / "model"))
         assert f"after their certification: {FIRST_FALSE_STEP}." in (tmp_path / "model" / "README.md").read_text()

@@ -10,7 +10,7 @@ from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.client.client import Client
 from hydra_node.dashboard.reviews import KEY_HEADER, ReviewDesk
 from hydra_node.dashboard.server import Dashboard
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.session.config import Config
 from tests.support.reviews import deliver, write_rows
 
@@ -30,7 +30,7 @@ async def test_who_can_see_sealed_data_and_drop_it(tmp_path: Path, case: str) ->
     key, keystore, headers, status = CASES[case]
     sponsor = WalletStore(tmp_path / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
     rows = write_rows(tmp_path / "rows.jsonl", [{"text": "a sealed text"}])
-    ledger = Ledger(tmp_path / "ledger")
+    ledger = ReviewStore(tmp_path / "ledger")
     ledger.add_delivery(deliver(rows, ".", sponsor=sponsor, sealed=True))
     session = Client(Config(home=tmp_path, keystore=tmp_path / keystore)).session
     desk = ReviewDesk(ledger, session.wallet_names, key)

@@ -238,18 +238,18 @@ def test_missing_blocks_are_fetched_and_pins_fetch_all(tmp_path, store):
 
 
 def test_stalled_fetch_times_out(store):
-    cancelled = threading.Event()
+    canceled = threading.Event()
 
     async def fetch(*_wanted: Cid) -> None:
         try:
             await asyncio.Event().wait()
         finally:
-            cancelled.set()
+            canceled.set()
 
     with serving(store, fetch) as server, IpfsClient(server.api) as client:
         with pytest.raises(ContentNotFoundError, match="deadline"):
             client.cat(Cid.of(Multicodec.RAW, b"x"), timeout=0.2)
-        assert cancelled.wait(10)
+        assert canceled.wait(10)
         assert client.add(b"alive")
 
 

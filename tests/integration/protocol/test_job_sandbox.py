@@ -69,7 +69,7 @@ def test_the_bits_are_the_same_even_after_a_kill(
     expected = result_digest(contribution(FlatModel.of(program), train.draw_first(program.spec, 90), 0))
     for parser in ("compute.exact.graph.Graph.from_bytes", "compute.engine.serialization.load"):
         monkeypatch.setattr(f"hydra_node.{parser}", None)  # only the child may use them
-    monkeypatch.setattr(sharded.Dataset, "take", None)
+    monkeypatch.setattr(sharded.DatasetReader, "take", None)
 
     model, samples = sandbox.open(ipfs, program.spec, WorkerOptions())
     for _ in range(2):

@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.chain.bindings.events import Committed, RoundOpened
 from hydra_node.chain.contracts import actions, lifecycle
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rewards import claim
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
@@ -27,7 +27,7 @@ from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, requ
 from hydra_node.roles.contributor.admission import commit_authorization
 from hydra_node.roles.contributor.submit import commitment_of
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services, UnsuitableJobError
+from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.training.pretrained import save_model
@@ -61,7 +61,7 @@ async def assess(services: Services, job: int) -> float:
     return await CampaignJudge(services, job).assess()
 
 
-async def open_round(world: World, services: Services, *cids: str) -> tuple[CampaignJudge, Event, Cid]:
+async def open_round(world: World, services: Services, *cids: str) -> tuple[CampaignJudge, ContractEvent, Cid]:
     """Reveal one valid payload and then `cids`. Return a judge, the `RoundOpened` event and the payload."""
     client, campaign = services.watch.client, await open_campaign(world, services.host)
     form_committee(client, campaign.id)
@@ -81,7 +81,7 @@ async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
         judge, opened, _ = await open_round(world, services, LONG_DIGEST_CID)
         held = await judge.holdings(opened, NEVER)
         assert held[0] == 0b11
-        inputs = Inputs(opened, 1, 1, ((1, held),))
+        inputs = VoteInputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(inputs, None)).result
         assert result.total == BUDGET
         for cid in (LONG_DIGEST_CID, "", "\0é"):
@@ -146,8 +146,8 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         client.history.refresh()
         (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
 
-        def inputs(*reports: int) -> Inputs:
-            return Inputs(opened, len(reports), 2, tuple((1, bitmap.to_bytes(8, "little")) for bitmap in reports))
+        def inputs(*reports: int) -> VoteInputs:
+            return VoteInputs(opened, len(reports), 2, tuple((1, bitmap.to_bytes(8, "little")) for bitmap in reports))
 
         assert await judge.holdings(opened, NEVER) == (0b10).to_bytes(8, "little")
         ballot = await judge.ballot(honest := inputs(0b10, 0b10), None)
@@ -198,7 +198,7 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
         (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
-        second, both = (Inputs(opened, 1, 1, ((1, bitmap.to_bytes(8, "little")),)) for bitmap in (0b10, 0b11))
+        second, both = (VoteInputs(opened, 1, 1, ((1, bitmap.to_bytes(8, "little")),)) for bitmap in (0b10, 0b11))
         proposal = ProposedResult(second, (await judge.ballot(second, None)).result, CHALLENGER)
         result = (await judge.ballot(both, proposal)).result
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))

@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs import errors
 from hydra_node.p2p.host import Host
@@ -77,7 +77,7 @@ async def test_a_validator_that_is_killed_resumes_from_a_journal_of_bounded_size
 
         profits = [await job.profit(name) for name in ("ann", "ben", "val")]
         assert profits == [(24 * 6 + 40 * 12) * RATE, 24 * 6 * RATE, FEE]
-        assert len(job.sponsor.history.find(RoundOpened)) == 2 and job.head.attempt == 1
+        assert len(job.sponsor.history.find(RoundOpened)) == 2 and job.head.launch == 1
         cid = await final_checkpoint(job.sponsor, job.host.ipfs, job.job.job_id)
         model = await asyncio.to_thread(job.host.ipfs.cat, cid)
         assert np.array_equal(read_checkpoint(job.job.program, model), swarm.state.parameters)
@@ -105,7 +105,7 @@ async def test_a_member_that_has_fallen_behind_downloads_a_checkpoint_and_signs(
         assert 40 in journal_of(world, "late").states() and job.head.certifications[-1].signers == 2
         job.validate("second")  # it must download the last state for its ballot
         assert [await job.profit(name) for name in committee] == [FEE // 3] * 3
-        assert await job.profit("ann") == 48 * 6 * RATE and job.head.attempt == 1
+        assert await job.profit("ann") == 48 * 6 * RATE and job.head.launch == 1
 
 
 class FlakyStore:
@@ -166,7 +166,7 @@ async def test_work_is_paid_and_cheats_are_slashed_after_the_committee_and_the_j
         await asyncio.to_thread(form_committee, member, job_id)
         async with coalition(job, "ann", "eve") as trainers:
             roster = [job.client(name).address for name in ("ann", "eve")]
-            await asyncio.to_thread(make_move, member, job_id, Attempt(roster, [], 0))
+            await asyncio.to_thread(make_move, member, job_id, Launch(roster, [], 0))
             swarm = await trainers.swarm()
         step = await asyncio.to_thread(swarm.step, {trainers.peer("eve"): negated})
         await job.accuse("ann", step.signed, step.before)

@@ -29,12 +29,12 @@ from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, JobTerms, R
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Review, Role, State
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_validator.committee.agent import JobAgent
-from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services
+from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, VoteInputs
 from hydra_validator.committee.policy import Policy
 from hydra_validator.events import Checked
 from hydra_validator.watch import Watch
@@ -56,10 +56,10 @@ class FixedJudge(Judge):
     async def assess(self) -> float:
         return 3600.0
 
-    async def holdings(self, opened: Event, deadline: int) -> bytes:
+    async def holdings(self, opened: ContractEvent, deadline: int) -> bytes:
         return b"all"
 
-    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         return Ballot(TRUE, 10**9, fault=contested is not None and contested.result != TRUE)
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
@@ -67,7 +67,7 @@ class FixedJudge(Judge):
 
 
 class BrokenJudge(FixedJudge):
-    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         raise OSError("disk full")
 
     async def check(self, proposal: ProposedResult, deadline: int) -> Opinion:
@@ -77,13 +77,13 @@ class BrokenJudge(FixedJudge):
 class StalledJudge(FixedJudge):
     """Receives an input so slowly that it uses all of its time."""
 
-    async def holdings(self, opened: Event, deadline: int) -> bytes:
+    async def holdings(self, opened: ContractEvent, deadline: int) -> bytes:
         await self.services.watch.until_time(deadline)
         return b"some"
 
 
 class NeverReveals(JobAgent):
-    async def _reveal(self, opened: Event) -> None: ...
+    async def _reveal(self, opened: ContractEvent) -> None: ...
 
 
 class Scenario:

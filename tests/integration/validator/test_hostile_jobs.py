@@ -22,7 +22,7 @@ from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, requ
 from hydra_node.roles.contributor.submit import prepare_items
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge
-from hydra_validator.committee.judge import Inputs, Opinion, ProposedResult, Services
+from hydra_validator.committee.judge import Opinion, ProposedResult, Services, VoteInputs
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.sandbox import CONFIG_BOMB, sabotage
 from tests.support.training.pretrained import save_model
@@ -136,13 +136,13 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         judge = CampaignJudge(Services.create(host, client, quiet), campaign.id)
         held = await judge.holdings(opened, NEVER)
         assert held[0] == 0b001
-        by_a_quorum = Inputs(opened, 1, 1, ((1, held),))
+        by_a_quorum = VoteInputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(by_a_quorum, None)).result
         assert not result.penalties, "a sandbox that fails takes nobody's bond"
         assert result.total == BUDGET and await judge.check(ProposedResult(by_a_quorum, result), NEVER) is Opinion.HOLDS
 
         # If the others could check them, this validator has no opinion, and does not vote against them.
         for included in (b"\x03", b"\x05"):
-            by_others = Inputs(opened, 1, 1, ((1, included + held[1:]),))
+            by_others = VoteInputs(opened, 1, 1, ((1, included + held[1:]),))
             with pytest.raises(CouldNotCheckError):
                 await judge.check(ProposedResult(by_others, result), NEVER)

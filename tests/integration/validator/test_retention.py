@@ -9,7 +9,7 @@ import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.bindings.structs import Attempt, Result
+from hydra_node.chain.bindings.structs import Launch, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
@@ -80,7 +80,7 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
             actions.stake(member, Role.VALIDATOR, 300 * HYDRA)
             skip_time(member, 2)
             form_committee(member, job_id)
-            make_move(member, job_id, Attempt([world.client("a").address], [], 0))
+            make_move(member, job_id, Launch([world.client("a").address], [], 0))
             skip_time(member, 7 * retention.DAY_SECONDS)
             model = await asyncio.to_thread(ipfs.add, bytes(range(256)) * 2000)
             document = await asyncio.to_thread(ipfs.put_node, {"leaves": [], "model": str(model)})

@@ -55,7 +55,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             price_wei=10**20,
-            title="digits", item_schema=SCHEMA, reference=str(reference), licences=("CC0-1.0",),
+            title="digits", item_schema=SCHEMA, reference=str(reference), licenses=("CC0-1.0",),
             consent="I agree.", max_items=1000, sealed=True,
         )  # fmt: skip
         campaign = await sponsor.open_campaign(policy, OFFER, TERMS)

@@ -12,7 +12,7 @@ from hydra_node.allreduce.core import commit_proof
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.policy import MembershipPolicy
-from hydra_node.allreduce.core.record import EPOCH_VIEWS, Ranges, StepRecord, View
+from hydra_node.allreduce.core.record import EPOCH_VIEWS, MembershipView, Ranges, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep, StepConstraints
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.tensor.codec import BLOCK, Codec, quantize, rounding_key
@@ -78,7 +78,7 @@ class InvariantChecker:
         digest = records.digest(record)
         if seen is not None and seen != (digest, result):
             self._fail(f"{name} applies a conflicting result for step {record.step}")
-        view = View(record.view, record.members, record.incarnations)
+        view = MembershipView(record.view, record.members, record.incarnations)
         try:
             commit_proof.check(committed.commit_proof, record, view, FakeKeys(name), self._policy)
         except InvalidCommitProofError as error:

@@ -24,7 +24,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.events import Action, Event, MemberRole
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS, Roster
-from hydra_node.allreduce.core.record import Ranges, View
+from hydra_node.allreduce.core.record import MembershipView, Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.member import Member
@@ -355,7 +355,7 @@ class Simulator:
             self._fill_report()
             return
         logs = [machine.member.log for machine in self.machines.values() if machine.alive and machine.member.log]
-        newest: View | None = max((log.view for log in logs), key=lambda view: view.number, default=None)
+        newest: MembershipView | None = max((log.view for log in logs), key=lambda view: view.number, default=None)
         if newest is not None:
             living = [
                 machine

@@ -13,7 +13,7 @@ from hydra_node.allreduce.core.record import Commitment, Ranges, StepRecord
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor.codec import measure
 from hydra_node.allreduce.tensor.vectors import Vector, raw, vector_digest
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.head import Head
 from tests.simulators.allreduce.invariants import BATCH, SIZE, gradient
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, step_record
@@ -26,10 +26,10 @@ from tests.support.allreduce.byzantine_members import false_sum
 
 
 class ByzantineTrainer(Trainer):
-    """Always claims to be training, so that only a stall can end its attempt, and serves no state."""
+    """Always claims to be training, so that only a stall can end its launch, and serves no state."""
 
     def claim(self) -> Claim:
-        return Claim(self.head.attempt, super().claim().steps, is_training=True)
+        return Claim(self.head.launch, super().claim().steps, is_training=True)
 
     def serve_state(self, head: Head) -> State | None:
         return None
@@ -40,7 +40,7 @@ class Silent(ByzantineTrainer):
         pass
 
     def claim(self) -> Claim:
-        return Claim(self.head.attempt, self.world.schedule.terms.steps, is_training=True)
+        return Claim(self.head.launch, self.world.schedule.terms.steps, is_training=True)
 
 
 class Idle(ByzantineTrainer):
@@ -55,10 +55,10 @@ class Censor(ByzantineTrainer):
 
 
 class Withholder(Censor):
-    def serve_step(self, client: str, attempt: int, step: int) -> StoredStep | None:
+    def serve_step(self, client: str, launch: int, step: int) -> StoredStep | None:
         is_favored = client == "validator1" and step % 3 == 0
         is_early = step < self.world.schedule.attacks_from
-        return super().serve_step(client, attempt, step) if is_favored or is_early else None
+        return super().serve_step(client, launch, step) if is_favored or is_early else None
 
 
 class FalseContributor(ByzantineTrainer):
@@ -88,17 +88,17 @@ class Rival(ByzantineTrainer):
 
     def claim(self) -> Claim:
         claim = super().claim()
-        has_forked = (claim.attempt, self._fork) in self.journal.steps
+        has_forked = (claim.launch, self._fork) in self.journal.steps
         return claim._replace(steps=self.world.schedule.terms.steps) if has_forked else claim
 
     @property
     def _fork(self) -> int:
         return max(self.head.first_step, self.world.schedule.attacks_from)
 
-    def serve_step(self, client: str, attempt: int, step: int) -> StoredStep | None:
-        original = super().serve_step(client, attempt, self._fork)
+    def serve_step(self, client: str, launch: int, step: int) -> StoredStep | None:
+        original = super().serve_step(client, launch, self._fork)
         if original is None or step < self._fork or client == "validator1":
-            return super().serve_step(client, attempt, step)
+            return super().serve_step(client, launch, step)
         template, entry = step_record(original.entry), original.entry
         states = {INITIAL_STATE.digest: INITIAL_STATE, **self.journal.states}
         state = states.get(template.state_digest)
@@ -159,13 +159,13 @@ class ByzantineValidator(Validator):
         honest = sorted(world.schedule.honest_trainers)
         accomplices = [name for name in trainers if name not in honest]
         victim = world.nodes.get(world.rng.choice(trainers))
-        stored = victim.serve_step(self.name, head.attempt, head.step) if victim is not None else None
+        stored = victim.serve_step(self.name, head.launch, head.step) if victim is not None else None
         state = self.fetch_state(head)
         moves: list[Move] = [
-            Attempt(trainers, [], head.step),
-            Attempt(accomplices or honest[:1], [], head.step),
-            Attempt(accomplices or honest[:1], honest[-1:], head.step),
-            Attempt([world.rng.choice(trainers)], [], world.schedule.terms.steps),
+            Launch(trainers, [], head.step),
+            Launch(accomplices or honest[:1], [], head.step),
+            Launch(accomplices or honest[:1], honest[-1:], head.step),
+            Launch([world.rng.choice(trainers)], [], world.schedule.terms.steps),
         ]
         if stored is not None and state is not None:
             after = state.after(stored.entry.result)

@@ -6,12 +6,12 @@ from typing import NamedTuple, NoReturn
 
 from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from tests.simulators.jobs.arithmetic import INITIAL_STATE, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.schedule import JobSchedule
 
-Move = Certificate | Attempt
+Move = Certificate | Launch
 
 
 class Accusation(NamedTuple):
@@ -21,8 +21,8 @@ class Accusation(NamedTuple):
     entry: Entry
 
 
-def swarm_id(attempt: int) -> bytes:
-    return f"attempt {attempt}".encode()
+def swarm_id(launch: int) -> bytes:
+    return f"launch {launch}".encode()
 
 
 class SimulatedChain:
@@ -58,7 +58,7 @@ class SimulatedChain:
         following = hashlib.sha256(link + repr(move).encode()).digest()
         if isinstance(move, Certificate):
             self._check_certificate(move)
-            certification = Certification(head.attempt, head.step, move, len(signers))
+            certification = Certification(head.launch, head.step, move, len(signers))
             self.head = Head(head.restarts, (*head.certifications, certification), following)
         else:
             if honest := self._schedule.honest_trainers.intersection(move.expelled):
@@ -70,7 +70,7 @@ class SimulatedChain:
         digest = b""
         for entry in self._segments.get(certificate.segment_cid, ()):
             record = step_record(entry)
-            if record.swarm != swarm_id(self.head.attempt) or not is_signed_for(self._state, entry):
+            if record.swarm != swarm_id(self.head.launch) or not is_signed_for(self._state, entry):
                 self._fail(f"the certified step {record.step} does not follow from the one before it")
             if replay(self._state, entry):
                 self.false_steps += 1

@@ -10,7 +10,7 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import deterrence, estimate, pace
 from hydra_node.protocol.jobs.registration import closing_seconds
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 from tests.simulators.allreduce.invariants import BATCH, SIZE
 from tests.support.training.digits import digits_spec
 
@@ -60,7 +60,7 @@ class Split:
 
 
 @dataclass(frozen=True)
-class FixedSegments(Timing):
+class FixedSegments(AuditTiming):
     """Gives a job of a few steps the segments of a long one."""
 
     length: int
@@ -85,7 +85,7 @@ class JobSchedule:
     """
 
     seed: int
-    timing: Timing
+    timing: AuditTiming
     trainers: dict[str, Attack | None]
     validators: dict[str, Betrayal | None]
     attacks_from: int = 0
@@ -147,7 +147,7 @@ class JobSchedule:
         shortest = estimate.catch_up_seconds(spec, terms, REPLAY_SPEED, clock)
         window = rng.choice((shortest, 3 * shortest))
         duration = rng.choice((2 * shortest, 365 * 86_400))
-        timing = Timing(spec, terms, clock, duration, window, REPLAY_SPEED)
+        timing = AuditTiming(spec, terms, clock, duration, window, REPLAY_SPEED)
         canceled_at = rng.uniform(3, 25)
         return cls(
             seed,
@@ -159,7 +159,7 @@ class JobSchedule:
         )
 
 
-def timing_of(steps: int, segment_steps: int, stall_seconds: int, audit_rate: float = 1.0) -> Timing:
+def timing_of(steps: int, segment_steps: int, stall_seconds: int, audit_rate: float = 1.0) -> AuditTiming:
     """Return a job with the lowest stake that allows such segments."""
     spec = _spec(steps, audit_rate)
     terms = TrainingTerms(RATE, deterrence.lowest_stake(spec, RATE, segment_steps), steps, 1)

@@ -7,7 +7,7 @@ of the committee and a Byzantine majority of trainers, it checks that:
 
 - the certified log is one chain of true states, and at an audit rate of 1 contains no false step (`chain`);
 - no honest trainer is convicted or expelled (`validator`, `chain`);
-- an honest trainer loses at most two segments of work in an attempt, apart from what it loses with its disk;
+- an honest trainer loses at most two segments of work in a launch, apart from what it loses with its disk;
 - the job finishes once the faults have healed.
 """
 
@@ -85,13 +85,13 @@ class JobSimulator:
             self._start(name)
 
     def _check_losses(self) -> int:
-        """Return the most committed but never certified steps that an honest trainer worked on in one attempt."""
+        """Return the most committed but never certified steps that an honest trainer worked on in one launch."""
         most = 0
         for name in sorted(self._schedule.honest_trainers):
-            for attempt, digests in self._ledgers[name].items():
+            for launch, digests in self._ledgers[name].items():
                 lost = len(digests - self.world.chain.certified)
                 if lost > LEAD_SEGMENTS * self._schedule.timing.segment_steps:
-                    self.world.fail(f"{name} lost {lost} steps in attempt {attempt}")
+                    self.world.fail(f"{name} lost {lost} steps in launch {launch}")
                 most = max(most, lost)
         return most
 

@@ -1,4 +1,4 @@
-"""A trainer: a real `Member` for each attempt, under the rules of `hydra_node.roles.trainer.session`."""
+"""A trainer: a real `Member` for each launch, under the rules of `hydra_node.roles.trainer.session`."""
 
 import math
 from collections import defaultdict
@@ -36,14 +36,14 @@ GRADIENT_SECONDS = (0.1, 0.8)
 
 @dataclass(slots=True)
 class Session:
-    """A trainer's part in one attempt.
+    """A trainer's part in one launch.
 
     Attributes:
         state: The workload's state, or None while it is unusable.
         records: The digest of each step that it has applied.
     """
 
-    attempt: int
+    launch: int
     member: Member
     state: State | None
     is_founding: bool
@@ -54,7 +54,7 @@ class Session:
 
 
 Ledger = defaultdict[int, set[bytes]]
-"""By attempt, the digests of the committed steps in which a trainer has samples."""
+"""By launch, the digests of the committed steps in which a trainer has samples."""
 
 
 class Trainer(Node):
@@ -69,19 +69,19 @@ class Trainer(Node):
         self._ledger = ledger
         self._sits_out = 0
 
-    # attempts
+    # launches
 
     def poll(self) -> None:
         head = self.head = self.world.chain.head
         session = self.session
-        if session is not None and session.attempt != head.attempt:
+        if session is not None and session.launch != head.launch:
             self.session = None
         elif session is not None and self._has_left_branch(session):
-            self.session, self._sits_out = None, head.attempt
+            self.session, self._sits_out = None, head.launch
             self.journal.steps.clear()
         if self._is_banned(self.name):
             self.session = None
-        elif self.session is None and self._sits_out != head.attempt:
+        elif self.session is None and self._sits_out != head.launch:
             self._take_part(head)
         if self.session is not None and not self.session.member.is_settled:
             self._discover(self.session)
@@ -92,7 +92,7 @@ class Trainer(Node):
             return Claim()
         role = session.member.role
         is_training = role is ev.MemberRole.MEMBER or (role is ev.MemberRole.FORMING and session.is_founding)
-        return Claim(session.attempt, session.steps, is_training)
+        return Claim(session.launch, session.steps, is_training)
 
     def _has_left_branch(self, session: Session) -> bool:
         return session.records.get(self.head.step - 1, self.head.record) != self.head.record
@@ -105,7 +105,7 @@ class Trainer(Node):
         return self.head.is_due(step, schedule.timing.segment_steps) and self.world.now < schedule.stop_at
 
     def _take_part(self, head: Head) -> None:
-        """Return to the head, and found or join the swarm of its attempt."""
+        """Return to the head, and found or join the swarm of its launch."""
         is_founding = head.step == head.first_step and self.name in head.roster
         at_head = self.fetch_state(head) if is_founding else self.journal.state_at(head)
         if is_founding and at_head is None:
@@ -115,7 +115,7 @@ class Trainer(Node):
             Context(
                 self.name,
                 int(self.world.now * 1e9),
-                swarm_id(head.attempt),
+                swarm_id(head.launch),
                 FakeKeys(self.name),
                 OPTIONS,
                 is_banned=self._is_banned,
@@ -127,30 +127,30 @@ class Trainer(Node):
                 synced=state is not None,
             )
         )
-        session = self.session = Session(head.attempt, member, state, is_founding, head.step)
+        session = self.session = Session(head.launch, member, state, is_founding, head.step)
         proof = self._proof(head)
         if at_head is not None and proof:
             self._feed(session, ev.CheckpointLoaded(b"".join(msg.pack_state(proof, raw(at_head.parameters)))))
 
     def _proof(self, head: Head) -> list[Entry]:
-        """Return the entries that locate the head in its attempt's log, if the journal has them."""
+        """Return the entries that locate the head in its launch's log, if the journal has them."""
         if head.step == head.first_step:
-            first = self.journal.steps.get((head.attempt, head.step))
+            first = self.journal.steps.get((head.launch, head.step))
             return [] if first is None else [first.views[0]]
-        last = self.journal.steps.get((head.attempt, head.step - 1))
+        last = self.journal.steps.get((head.launch, head.step - 1))
         return [] if last is None else [*last.views, Entry(last.entry.record, last.entry.commit_proof)]
 
     # network
 
     def _discover(self, session: Session) -> None:
-        found = [node.name for node in self.world.reachable_from(self.name) if _session_in(node, session.attempt)]
+        found = [node.name for node in self.world.reachable_from(self.name) if _session_in(node, session.launch)]
         self._feed(session, ev.Discovered(tuple(peer for peer in found if not self._is_banned(peer))))
 
     def on_peer_down(self, peer: str) -> None:
         if self.session is not None:
             self._feed(self.session, ev.PeerDown(peer))
 
-    def _send(self, attempt: int, to: str, message: msg.Message) -> None:
+    def _send(self, launch: int, to: str, message: msg.Message) -> None:
         world = self.world
         is_lost = world.now < world.schedule.lossy_until and world.rng.random() < world.schedule.loss
         if is_lost or not world.are_connected(self.name, to):
@@ -158,16 +158,16 @@ class Trainer(Node):
         if isinstance(message, msg.VectorMessage | msg.BytesMessage):
             body, payload = msg.encode(message, CODEC)
             message = msg.decode(body, b"".join(payload), CODEC)
-        world.after(world.rng.uniform(*LATENCY_SECONDS), partial(self._deliver, attempt, to, message))
+        world.after(world.rng.uniform(*LATENCY_SECONDS), partial(self._deliver, launch, to, message))
 
-    def _deliver(self, attempt: int, to: str, message: msg.Message) -> None:
+    def _deliver(self, launch: int, to: str, message: msg.Message) -> None:
         target = self.world.nodes.get(to)
         if isinstance(target, Trainer):
-            target.receive(attempt, self.name, message)
+            target.receive(launch, self.name, message)
 
-    def receive(self, attempt: int, sender: str, message: msg.Message) -> None:
+    def receive(self, launch: int, sender: str, message: msg.Message) -> None:
         """Hand a message to the member, if it belongs to the same swarm and its sender is admitted."""
-        if self.session is None or self.session.attempt != attempt:
+        if self.session is None or self.session.launch != launch:
             return
         if not self._is_banned(sender) or isinstance(message, msg.Vote | msg.Promise):
             self._feed(self.session, ev.Received(sender, message))
@@ -183,7 +183,7 @@ class Trainer(Node):
             if isinstance(action, ev.Send) and isinstance(action.message, Computed):
                 continue
             if isinstance(action, ev.Send):
-                self._send(session.attempt, action.to, action.message)
+                self._send(session.launch, action.to, action.message)
             elif isinstance(action, ev.Sum | ev.RequestSnapshot):
                 world.after(0.01, partial(self._work, session, action))
             else:
@@ -238,13 +238,13 @@ class Trainer(Node):
         session.steps = state.step
         session.records[record.step] = committed.commit_proof.digest
         entry = Entry(record, committed.commit_proof, committed.result)
-        self.journal.steps[session.attempt, record.step] = StoredStep(tuple(local_log.lineage[: record.view]), entry)
+        self.journal.steps[session.launch, record.step] = StoredStep(tuple(local_log.lineage[: record.view]), entry)
         self.journal.states[state.digest] = state
         is_own = session.member.context.incarnation in record.incarnations
         if self.name in record.contributors and is_own and count_samples(record.ranges.get(self.name, ())):
-            self._ledger[session.attempt].add(committed.commit_proof.digest)
+            self._ledger[session.launch].add(committed.commit_proof.digest)
         return ev.Applied(record.step, state.digest, state.constraints)
 
 
-def _session_in(node: Node, attempt: int) -> bool:
-    return isinstance(node, Trainer) and node.session is not None and node.session.attempt == attempt
+def _session_in(node: Node, launch: int) -> bool:
+    return isinstance(node, Trainer) and node.session is not None and node.session.launch == launch

@@ -6,10 +6,10 @@ from functools import partial
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.errors import CollectiveError
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.head import Head
 from hydra_validator.audit.backlog import Backlog, Sampling
-from hydra_validator.audit.certifier import Certifier, Checked, Trainers
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
 from hydra_validator.audit.replayer import work_of
 from tests.simulators.jobs.arithmetic import VERIFIER, State, is_signed_for, replay, step_record
 from tests.simulators.jobs.chain import Accusation, Move, swarm_id
@@ -54,7 +54,7 @@ class Validator(Node):
         self._move_head()
 
     def claim(self) -> Claim:
-        return Claim() if self._state is None else Claim(self._followed.attempt, self._state.step)
+        return Claim() if self._state is None else Claim(self._followed.launch, self._state.step)
 
     def _observe(self) -> None:
         world, head = self.world, self.world.chain.head
@@ -64,7 +64,7 @@ class Validator(Node):
         active = {name: 0 for name in world.schedule.trainers if name not in head.expelled}
         claims = {node.name: node.claim() for node in world.reachable_from(self.name) if node.name in active}
         checked = self.claim().steps
-        current = [claim for claim in claims.values() if claim.attempt == head.attempt]
+        current = [claim for claim in claims.values() if claim.launch == head.launch]
         has_swarm = any(claim.is_training or claim.steps > checked for claim in current)
         self.online = frozenset(claims)
         self.certifier.is_closing = world.now >= world.schedule.stop_at
@@ -75,7 +75,7 @@ class Validator(Node):
     def _follow(self) -> None:
         """Check the next step, or return to the head if this member's copy of the log is not on it."""
         head, state = self.certifier.head, self._state
-        if not head.attempt:
+        if not head.launch:
             return
         if state is None or self._has_left_head(state):
             self._resume(head)
@@ -94,17 +94,17 @@ class Validator(Node):
         if state is not None:
             self._followed, self._state, self._last = head, state, None
             self._checked.clear()
-            self.certifier.on_resumed(Checked(head.step, head.record, head.state))
+            self.certifier.on_resumed(CheckedPosition(head.step, head.record, head.state))
 
     def _check_next(self, state: State) -> bool:
         """Fetch and check one step, first from this member's own journal; return whether it passed."""
-        attempt = self._followed.attempt
+        launch = self._followed.launch
         needs_previous = self._last is None and state.step > self._followed.first_step
         wanted = state.step - 1 if needs_previous else state.step
-        source = self if (attempt, wanted) in self.journal.steps else self._choose_source(attempt, wanted)
+        source = self if (launch, wanted) in self.journal.steps else self._choose_source(launch, wanted)
         if source is None:
             return False
-        stored = source.serve_step(self.name, attempt, wanted)
+        stored = source.serve_step(self.name, launch, wanted)
         if stored is None:
             is_valid = False
         elif needs_previous:
@@ -113,16 +113,16 @@ class Validator(Node):
             is_valid = self._continues_log(stored) and is_signed_for(state, stored.entry)
         if stored is None or not is_valid:
             self._failures[source.name] += 1
-            self.journal.steps.pop((attempt, wanted), None)
+            self.journal.steps.pop((launch, wanted), None)
             return False
         if not needs_previous:
             self._apply(state, stored.entry)
-        self._last = self.journal.steps[attempt, wanted] = stored
+        self._last = self.journal.steps[launch, wanted] = stored
         return True
 
-    def _choose_source(self, attempt: int, step: int) -> Node | None:
+    def _choose_source(self, launch: int, step: int) -> Node | None:
         claims = [(node, node.claim()) for node in self.world.reachable_from(self.name)]
-        sources = [node for node, claim in claims if claim.attempt == attempt and claim.steps > step]
+        sources = [node for node, claim in claims if claim.launch == launch and claim.steps > step]
         self.world.rng.shuffle(sources)
         return min(sources, key=lambda node: self._failures[node.name], default=None)
 
@@ -132,7 +132,7 @@ class Validator(Node):
         known_views = 1 if last is None else len(last.views)
         roster = Roster(head.roster, head.first_step)
         try:
-            log = Log.from_proof(swarm_id(head.attempt), VERIFIER, 0, proof, roster)
+            log = Log.from_proof(swarm_id(head.launch), VERIFIER, 0, proof, roster)
             for entry in (*stored.views[known_views:], stored.entry):
                 log.append(entry)
         except CollectiveError:
@@ -184,7 +184,7 @@ class Validator(Node):
     def _move_head(self) -> None:
         """Propose whatever is due, after the members whose turn comes first."""
         certifier, now = self.certifier, self.world.now
-        move: Move | None = certifier.attempt_to_start(now, self._also_online)
+        move: Move | None = certifier.launch_to_start(now, self._also_online)
         if move is None:
             step = certifier.step_to_certify(now)
             move = None if step is None else self._draft(step)
@@ -219,7 +219,7 @@ class Validator(Node):
         """Return whether this member signs another one's proposal."""
         if link != self.certifier.head.link:
             return False
-        if isinstance(move, Attempt):
+        if isinstance(move, Launch):
             return self.certifier.endorses(move, self.world.now)
         return move == self._draft(move.step)
 

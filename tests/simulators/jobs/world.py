@@ -18,15 +18,15 @@ POLL_SECONDS = 1.0
 
 
 class Claim(NamedTuple):
-    """What a node says about itself: its journal holds the first `steps` steps, the latest from `attempt`."""
+    """What a node says about itself: its journal holds the first `steps` steps, the latest from `launch`."""
 
-    attempt: int = 0
+    launch: int = 0
     steps: int = 0
     is_training: bool = False
 
 
 class StoredStep(NamedTuple):
-    """A step, after all `views` of its attempt that precede it."""
+    """A step, after all `views` of its launch that precede it."""
 
     views: tuple[Entry, ...]
     entry: Entry
@@ -34,7 +34,7 @@ class StoredStep(NamedTuple):
 
 @dataclass(slots=True)
 class Journal:
-    """What outlasts a crash: `steps` by attempt and number, `states` by digest, and `drawn` steps by record."""
+    """What outlasts a crash: `steps` by launch and number, `states` by digest, and `drawn` steps by record."""
 
     steps: dict[tuple[int, int], StoredStep] = field(default_factory=dict)
     states: dict[bytes, State] = field(default_factory=dict)
@@ -105,8 +105,8 @@ class Node:
     def on_peer_down(self, peer: str) -> None:
         """Note that the connection to `peer` has closed."""
 
-    def serve_step(self, client: str, attempt: int, step: int) -> StoredStep | None:
-        return self.journal.steps.get((attempt, step))
+    def serve_step(self, client: str, launch: int, step: int) -> StoredStep | None:
+        return self.journal.steps.get((launch, step))
 
     def serve_state(self, head: Head) -> State | None:
         return self.journal.state_at(head)

@@ -2,7 +2,7 @@
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import TrainerJoined
-from hydra_node.chain.bindings.structs import Attempt, Ballot, CampaignTerms, Certificate, JobTerms, Lot, Result
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Launch, Lot, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.moves import Move, move_digest
@@ -44,7 +44,7 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
 
 
 def make_move(validator: ChainClient, job_id: int, move: Move) -> Receipt:
-    """Sign a certificate or an attempt as the whole committee, and send it."""
+    """Sign a certificate or a launch as the whole committee, and send it."""
     _, _, link = validator.training.view("head", job_id)
     signatures = validator.sign_message(move_digest(validator.deployment, job_id, link, move))
     if isinstance(move, Certificate):
@@ -69,10 +69,10 @@ def decide(validator: ChainClient, job_id: int, result: Result) -> None:
 
 
 def begin_training(member: ChainClient, job_id: int) -> None:
-    """As a committee's only member, begin a job's first attempt with everyone who has joined."""
+    """As a committee's only member, begin a job's first launch with everyone who has joined."""
     member.history.refresh()
-    attempt = Attempt([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
-    make_move(member, job_id, attempt)
+    launch = Launch([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
+    make_move(member, job_id, launch)
 
 
 def stranger_lot(commitment: bytes, item_count: int = CAMPAIGN.max_items) -> Lot:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.events.store import EventStore
 
@@ -23,7 +23,7 @@ async def wait_for_event(history: EventStore, seek: Callable[[EventStore], list[
         raise AssertionError(f"{what} was not seen on chain in {timeout:.0f} s") from None
 
 
-def read_events(log: EventLog, from_block: int, to_block: int | None = None) -> list[Event]:
+def read_events(log: EventLog, from_block: int, to_block: int | None = None) -> list[ContractEvent]:
     """Return the events of an inclusive block range, by default up to the latest block."""
     last = log.tip()[0] if to_block is None else to_block
     records = [record for batch in log.batches(from_block, last) for record in batch.records]

@@ -65,7 +65,7 @@ def picture(color="red", size=(8, 8), mode="RGB", kind="PNG") -> bytes:
     return file.getvalue()
 
 
-def create(source, **options) -> tuple[sharded.Dataset, str]:
+def create(source, **options) -> tuple[sharded.DatasetReader, str]:
     """Return the dataset created from `source` and the text that was reported."""
     ipfs, lines = Memory(), []
     cid = importing.create(ipfs, str(source), ReadOptions(**options), license_name="MIT", report=lines.append)
@@ -85,7 +85,7 @@ def load(content, cid: Cid, **options) -> Arrays:
     return Arrays(*features.to_features(data.columns, list(data)))
 
 
-def named_values(data: sharded.Dataset) -> dict[str, list]:
+def named_values(data: sharded.DatasetReader) -> dict[str, list]:
     """Return the values of the used columns, with categories by name."""
 
     def named(column, value):
@@ -105,7 +105,7 @@ def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> ManifestEntry:
         payload=payload,
         contributor="0x" + "ab" * 20,
         submission=submission,
-        licence_hash=b"l" * 32,
+        license_hash=b"l" * 32,
         consent_hash=b"c" * 32,
         accepted=accepted,
         scores=tuple(number % 256 for number in range(len(accepted))),

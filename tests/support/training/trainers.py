@@ -174,12 +174,12 @@ class World:
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,
             submission=1,
-            licence_hash=bytes(32),
+            license_hash=bytes(32),
             consent_hash=bytes(32),
             accepted=tuple(range(count)),
             scores=(64,) * count,
         )
-        manifest = campaign_manifest.Manifest(schema=schema, licence="CC0-1.0", rule="all", entries=(entry,))
+        manifest = campaign_manifest.Manifest(schema=schema, license="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
     def open_job(self, spec: TrainingSpec, spec_cid: str = "", **changes: int) -> int:

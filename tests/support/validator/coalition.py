@@ -12,7 +12,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.registration import enrollment_of
-from hydra_node.runner.journal import Activity, Journal, JournalStatus, protocol_of, serve_journal
+from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, protocol_of, serve_journal
 from tests.support.validator.audited_job import STAKE, AuditedJob
 from tests.support.validator.scripted_swarm import Step, Swarm
 
@@ -31,28 +31,28 @@ class Puppet:
 
 
 class Coalition:
-    """Scripted trainers of one job, by name. They claim to be training in every attempt until they `retire`."""
+    """Scripted trainers of one job, by name. They claim to be training in every launch until they `retire`."""
 
     def __init__(self, job: AuditedJob) -> None:
         self.members: dict[str, Puppet] = {}
         self._job = job
-        self._attempt = 0
-        self._activity = Activity.TRAINING
+        self._launch = 0
+        self._activity = PeerActivity.TRAINING
 
     def peer(self, name: str) -> str:
         return str(self.members[name].host.peer_id)
 
-    async def swarm(self, attempt: int = 1, state: TrainState | None = None) -> Swarm:
-        """Wait for an attempt, and found its swarm at `state` or at the initial weights."""
-        job, self._attempt = self._job, attempt
-        restarted = await job.event(Restarted, number=attempt)
+    async def swarm(self, launch: int = 1, state: TrainState | None = None) -> Swarm:
+        """Wait for a launch, and found its swarm at `state` or at the initial weights."""
+        job, self._launch = self._job, launch
+        restarted = await job.event(Restarted, number=launch)
         return await asyncio.to_thread(
             Swarm,
             job.job.program,
             job.job.samples,
             [member.host.identity for member in self.members.values()],
-            swarm=swarm_id(job.sponsor, job.job.job_id, attempt),
-            roster=enrollment_of(job.sponsor, job.job.job_id).peers(restarted.attempt.roster),
+            swarm=swarm_id(job.sponsor, job.job.job_id, launch),
+            roster=enrollment_of(job.sponsor, job.job.job_id).peers(restarted.launch.roster),
             state=copy.deepcopy(state),
         )
 
@@ -61,7 +61,7 @@ class Coalition:
         for name in names or self.members:
             member = self.members[name]
             for step in steps:
-                await asyncio.to_thread(member.journal.add_step, self._attempt, swarm.views, step.entry)
+                await asyncio.to_thread(member.journal.add_step, self._launch, swarm.views, step.entry)
             member.steps = steps[-1].record.step + 1
 
     async def train(self, swarm: Swarm, steps: int) -> list[Step]:
@@ -71,8 +71,8 @@ class Coalition:
         return done
 
     def retire(self) -> None:
-        """Take part in no further attempt."""
-        self._activity = Activity.SERVING
+        """Take part in no further launch."""
+        self._activity = PeerActivity.SERVING
 
     async def join(self, name: str, stack: contextlib.AsyncExitStack, upload: float | None) -> None:
         job, client = self._job, self._job.client(name)
@@ -82,7 +82,7 @@ class Coalition:
         self.members[name] = member = Puppet(host, Journal(folder / "journal"))
 
         def status() -> JournalStatus:
-            return JournalStatus(self._activity, job.head.attempt, member.steps)
+            return JournalStatus(self._activity, job.head.launch, member.steps)
 
         protocol = protocol_of(swarm_id(client, job.job.job_id, 0))
         stack.enter_context(serve_journal(host, protocol, member.journal, status, member.admits))

@@ -9,7 +9,7 @@ from sklearn.datasets import load_digits
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_validator.scoring.score import Submission
+from hydra_validator.scoring.score import RevealedSubmission
 
 SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, classes=10)
 
@@ -17,7 +17,7 @@ SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, clas
 @dataclass(frozen=True, slots=True)
 class Cast:
     reference: tuple[Item, ...]
-    submissions: tuple[Submission, ...]  # honest, honest, noise, copier, flipper
+    submissions: tuple[RevealedSubmission, ...]  # honest, honest, noise, copier, flipper
     flipped: np.ndarray  # mask of the flipper's mislabeled items
 
 
@@ -41,11 +41,11 @@ def cast(seed: int, *, flip_share: float = 1.0, noise: str = "uniform", flipper_
     flipped = rng.random(150) < flip_share
     shift = np.where(flipped, rng.integers(1, 10, 150), 0)
     entries = [
-        Submission(1, "0x" + "11" * 20, items(x[first], y[first])),
-        Submission(2, "0x" + "22" * 20, items(x[second], y[second])),
-        Submission(3, "0x" + "33" * 20, items(garbage, rng.integers(0, 10, 120))),
-        Submission(4, "0x" + "44" * 20, items(x[copies] + rng.normal(0, 0.02 * 16, (150, 64)), y[copies])),
-        Submission(5, "0x" + "55" * 20, items(x[flipper], (y[flipper] + shift) % 10)),
+        RevealedSubmission(1, "0x" + "11" * 20, items(x[first], y[first])),
+        RevealedSubmission(2, "0x" + "22" * 20, items(x[second], y[second])),
+        RevealedSubmission(3, "0x" + "33" * 20, items(garbage, rng.integers(0, 10, 120))),
+        RevealedSubmission(4, "0x" + "44" * 20, items(x[copies] + rng.normal(0, 0.02 * 16, (150, 64)), y[copies])),
+        RevealedSubmission(5, "0x" + "55" * 20, items(x[flipper], (y[flipper] + shift) % 10)),
     ]
     if flipper_first:
         entries.insert(0, entries.pop())

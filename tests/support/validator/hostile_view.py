@@ -15,7 +15,7 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
-from hydra_node.allreduce.core.record import Commitment, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import Commitment, MembershipView, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.reduction import sum_messages
@@ -42,7 +42,7 @@ class Position(NamedTuple):
     state: bytes
 
     @property
-    def view(self) -> View:
+    def view(self) -> MembershipView:
         return next(each.record.next for each in reversed(self.log) if isinstance(each.record, ViewRecord))
 
 
@@ -174,7 +174,7 @@ class HostileView:
 
     def change_view(self, incarnation: int = 1, *, note: str = "", with_vote: bool = True) -> None:
         """Certify a view that names this incarnation of the victim."""
-        following = View(self.position.view.number + 1, PEERS, (1, 1, incarnation))
+        following = MembershipView(self.position.view.number + 1, PEERS, (1, 1, incarnation))
         self._append(ViewRecord(**self._header(), next=following, removed={"": note}), EMPTY, with_vote=with_vote)
 
     def _append(self, made: Record, result: Vector, *, with_vote: bool) -> None:

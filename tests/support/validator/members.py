@@ -7,20 +7,22 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.protocol.jobs.pace import Clock
 from hydra_validator.audit.backlog import Backlog, Sampling
 from hydra_validator.audit.certifier import Certifier
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 from tests.support.training.digits import digits_spec
 
 STEPS = BATCH = 100
 CLOCK = Clock(certify_seconds=20, min_stall_seconds=60, accuse_seconds=2, link_speed=1e12)
 
 
-def timing_of(audit_rate: float = 0.05, stake: int = 10**6, **changes: Any) -> Timing:
+def timing_of(audit_rate: float = 0.05, stake: int = 10**6, **changes: Any) -> AuditTiming:
     spec = digits_spec(steps=STEPS, global_batch=BATCH, audit_rate=audit_rate)
-    timing = Timing(spec, TrainingTerms(1, stake, STEPS, 2), CLOCK, duration=10_000, window=600, samples_per_s=BATCH)
+    timing = AuditTiming(
+        spec, TrainingTerms(1, stake, STEPS, 2), CLOCK, duration=10_000, window=600, samples_per_s=BATCH
+    )
     return replace(timing, **changes)
 
 
-def backlog_of(timing: Timing, secret: bytes = b"secret") -> Backlog:
+def backlog_of(timing: AuditTiming, secret: bytes = b"secret") -> Backlog:
     return Backlog(Sampling(timing.spec, timing.terms, 1.0, secret), timing)
 
 

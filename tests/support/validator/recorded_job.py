@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.structs import Attempt, Certificate, Result, TrainingTerms
+from hydra_node.chain.bindings.structs import Certificate, Launch, Result, TrainingTerms
 from hydra_node.chain.enums import Review
 from hydra_node.chain.events.base import E
 from hydra_node.compute.engine.model import FlatModel
@@ -27,7 +27,7 @@ from hydra_validator.audit import settlement
 from hydra_validator.audit.rounds import TrainingRound
 from hydra_validator.audit.settlement import Holdings, Reports
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.committee.judge import Inputs
+from hydra_validator.committee.judge import VoteInputs
 from hydra_validator.committee.workers import Workers
 from tests.support.events import FakeHistory
 from tests.support.ipfs.server import serving
@@ -57,7 +57,7 @@ class RecordedJob:
         self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0))
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
-        self.attempt = self.step = 0
+        self.launch = self.step = 0
 
     def new_bench(self) -> Workbench:
         """Return the validator's bench after a restart, which has forgotten every judgment."""
@@ -70,21 +70,21 @@ class RecordedJob:
         self._emit(events.TrainerJoined, trainer=wallet, peer_key=key.public_key)
 
     def restart(self, state: TrainState | None = None) -> Swarm:
-        """Begin an attempt of ANN, BEN and EVE, and return its swarm."""
-        self.attempt += 1
-        attempt = Attempt([wallet_of(peer) for peer in PEERS], [], self.step)
-        self._emit(events.Restarted, number=self.attempt, step=self.step, attempt=attempt, link=b"")
-        return self.swarm(self.attempt, state=state)
+        """Begin a launch of ANN, BEN and EVE, and return its swarm."""
+        self.launch += 1
+        launch = Launch([wallet_of(peer) for peer in PEERS], [], self.step)
+        self._emit(events.Restarted, number=self.launch, step=self.step, launch=launch, link=b"")
+        return self.swarm(self.launch, state=state)
 
-    def swarm(self, attempt: int, job_id: int = JOB_ID, keys: Sequence[Identity] = MEMBERS, **options: Any) -> Swarm:
-        return Swarm(self.job.program, DATA, keys, swarm=swarm_id(self.client, job_id, attempt), **options)
+    def swarm(self, launch: int, job_id: int = JOB_ID, keys: Sequence[Identity] = MEMBERS, **options: Any) -> Swarm:
+        return Swarm(self.job.program, DATA, keys, swarm=swarm_id(self.client, job_id, launch), **options)
 
     def certify(self, swarm: Swarm, steps: Sequence[Step], cid: str = "") -> None:
         """Certify a swarm's latest steps, and keep its state. A `cid` replaces that of their segment."""
         self.step = swarm.state.step
         cid = cid or self.add(encode_segment([step.signed for step in steps]))
         certificate = Certificate(self.step, record.digest(steps[-1].record), swarm.state.digest(), cid)
-        self._emit(events.Certified, attempt=self.attempt, certificate=certificate, signers=1, link=b"")
+        self._emit(events.Certified, launch=self.launch, certificate=certificate, signers=1, link=b"")
         self.bench.journal.add_state(swarm.state)
 
     def add(self, data: bytes) -> str:
@@ -107,7 +107,7 @@ class RecordedJob:
             self.bench, self._emit(events.RoundOpened, round=number, closing=closing, opener="")
         )
 
-    async def result(self, round_: TrainingRound, vote: Inputs | None = None) -> Result:
+    async def result(self, round_: TrainingRound, vote: VoteInputs | None = None) -> Result:
         """Compute a round's result, and store its document. By default, nobody has reported anything missing."""
         reports = Reports.of(vote or vote_of(round_))
         inputs = await round_.inputs(reports, trusting=reports)
@@ -132,9 +132,9 @@ def _write_samples(ipfs: IpfsClient) -> str:
     return str(sharded.write(ipfs, columns, rows, license_name="CC0-1.0"))
 
 
-def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], by_jury: bool = False) -> Inputs:
+def vote_of(round_: TrainingRound, *reports: tuple[int, Holdings], by_jury: bool = False) -> VoteInputs:
     """Return a vote in which voters of some weights have reported their holdings."""
-    return Inputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), by_jury)
+    return VoteInputs(round_.opened, 1, QUORUM, tuple((weight, held.encode()) for weight, held in reports), by_jury)
 
 
 @contextlib.contextmanager

@@ -15,7 +15,7 @@ from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
-from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
@@ -30,7 +30,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.segments import SignedStep, check_signed
-from hydra_node.runner.replay import Offence, replay
+from hydra_node.runner.replay import Offense, replay
 from tests.support.training.digits import digits_spec, labeled
 from tests.support.training.programs import mlp_program
 
@@ -148,7 +148,7 @@ class Swarm:
         self.cheats: dict[str, Adversary] = {}
         first = self.roster.members.index(self.peers[0])
         members = (*self.roster.members[first:], *self.roster.members[:first])
-        self._view = View(1, members, (1,) * len(members))
+        self._view = MembershipView(1, members, (1,) * len(members))
         self._last: Record = record.genesis(swarm, members, self._view.incarnations, 0, self.state.step)
         self.views = [self.voted(self._last)]
         self._views_shown = 0
@@ -206,7 +206,7 @@ class Swarm:
         return Step(new_views, structs.replace(self.voted(self._last), result=vectors.raw(result)), before)
 
     def change_view(self, members: Sequence[str]) -> None:
-        following = View(self._view.number + 1, tuple(members), (1,) * len(members))
+        following = MembershipView(self._view.number + 1, tuple(members), (1,) * len(members))
         self._last = ViewRecord(**self._position(), next=following, removed={})
         self.views.append(self.voted(self._last))
         self._view = following
@@ -218,7 +218,7 @@ class Swarm:
         votes = {peer: self.keys[peer].sign(ballot) for peer in voters or self._view.members if peer in self.keys}
         return Entry(made, commit_proof.CommitProof(digest, made.height, made.view, 0, votes))
 
-    def culprits(self, step: Step) -> dict[str, Offence]:
+    def culprits(self, step: Step) -> dict[str, Offense]:
         """Check and replay a step as a validator does, on another model than the one that computed it."""
         check_signed(step.signed, {self.swarm}, self.peers, self.model.size)
         return replay(FlatModel.of(self.program), self.data, step.before, step.signed).culprits

@@ -101,7 +101,7 @@ async def run_action(workload: TrainingWorkload, action: Action) -> Event:
 
 
 class VirtualSwarm:
-    """One simulated attempt, which begins at `state` or at the initial weights. Use it as a context manager."""
+    """One simulated launch, which begins at `state` or at the initial weights. Use it as a context manager."""
 
     def __init__(
         self,

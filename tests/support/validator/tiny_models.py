@@ -8,7 +8,7 @@ from PIL import Image
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
-from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
+from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.training.pretrained import save_model
 from tests.support.validator.digits_campaign import digits
 
@@ -40,5 +40,5 @@ def score_random_campaign(folder: Path, seed: int) -> CampaignScore:
     schema, choice = (TEXTS, (folder / "bert", folder / "gpt2")) if seed % 2 else (PHOTOS, (folder / "vit", ""))
     models = load_located(locate_models(schema, str(choice[0]), str(choice[1]), lambda _: None), schema)
     found = random_items(schema, 110, np.random.default_rng(seed))
-    entries = [Submission(number, f"0x{number:040x}", found[60 + number :: 2]) for number in (0, 1)]
+    entries = [RevealedSubmission(number, f"0x{number:040x}", found[60 + number :: 2]) for number in (0, 1)]
     return score_campaign(found[:60], entries, schema, seed=seed, models=models)

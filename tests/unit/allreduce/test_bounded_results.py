@@ -15,7 +15,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import BLOCK, CODECS, measure, quantize
-from hydra_node.allreduce.tensor.sharding import Assignment
+from hydra_node.allreduce.tensor.sharding import ShardAssignment
 from hydra_node.compute.optim.optimizers import norm
 from tests.simulators.allreduce.schedule import Schedule
 from tests.simulators.allreduce.simulator import Simulator
@@ -41,7 +41,7 @@ def lying_owner(factor: float, spared: str = "") -> type[Slot]:
 
 class OwnsEverything(Proposer):
     def _plan(self, proposal: Proposal) -> None:
-        self.context.speeds.assign = lambda *_: Assignment((self.context.me,), (1,), 0.0)  # type: ignore[method-assign,assignment]
+        self.context.speeds.assign = lambda *_: ShardAssignment((self.context.me,), (1,), 0.0)  # type: ignore[method-assign,assignment]
         super()._plan(proposal)
 
 

@@ -152,7 +152,7 @@ def test_a_follower_cannot_make_itself_the_leader() -> None:
                     view=view.number,
                     attempt=self.rank,
                     step=log.step,
-                    next=records.View(view.number + 1, view.members[::-1], view.incarnations[::-1]),
+                    next=records.MembershipView(view.number + 1, view.members[::-1], view.incarnations[::-1]),
                     removed={},
                     previous_digest=log.head,
                 )

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hydra_node.batching.arrays import FloatArray
 from hydra_node.batching.fairness import MAX_IDLE_STEPS
 from hydra_node.batching.learned import Action, Learned, Observation
-from hydra_node.batching.low_share import STEPS, LowShare, LowShareMonitor, Reason
+from hydra_node.batching.low_share import STEPS, LowShareMonitor, Reason, ShareShortfall
 from hydra_node.batching.planner import POLICIES, BatchPlanner
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.batching.water_filling import Batch
@@ -86,7 +86,7 @@ def test_equal_machines_earn_within_15_percent_in_95_percent_of_the_schedules() 
     assert np.mean(spreads <= 0.15) >= 0.95
 
 
-def notices(monitor: LowShareMonitor, own: int, *, delivered: bool = True) -> list[LowShare]:
+def notices(monitor: LowShareMonitor, own: int, *, delivered: bool = True) -> list[ShareShortfall]:
     """Return the notices of 30 steps in which the trainer is assigned `own` of 32 samples."""
     contributors = ["other", "me"] if delivered else ["other"]
     seen = (monitor.observe({"me": own, "other": 32 - own}, contributors) for _ in range(3 * STEPS))
@@ -96,7 +96,7 @@ def notices(monitor: LowShareMonitor, own: int, *, delivered: bool = True) -> li
 def test_a_trainer_is_told_once_that_it_gets_little_and_again_after_a_recovery() -> None:
     monitor = LowShareMonitor("me")
     [notice] = notices(monitor, 2)
-    assert notice == LowShare(2.0, 16.0, Reason.SLOW)
+    assert notice == ShareShortfall(2.0, 16.0, Reason.SLOW)
     assert "2.0 samples per step in the last 10 steps, where an equal share is 16.0" in str(notice)
     assert notices(monitor, 9) == notices(monitor, 2) == notices(monitor, 16) == []
     assert [notice.reason for notice in notices(monitor, 16, delivered=False)] == [Reason.LATE]

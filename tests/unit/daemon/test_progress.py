@@ -6,7 +6,7 @@ from hydra_node.events import Joined, Step, show
 
 
 def step(number):
-    rest = dict.fromkeys(("attempt", "seconds", "samples_per_s", "peers", "contributors"), 1)
+    rest = dict.fromkeys(("launch", "seconds", "samples_per_s", "peers", "contributors"), 1)
     return Step(
         "", step=number, loss=0.25, share=40, samples=120, credited=400, shares={}, compute=None, digest="", **rest
     )

@@ -16,10 +16,10 @@ from hydra_node.chain.bindings.events import (
     JobUpdated,
     Restarted,
 )
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rewards import NO_ROOT
 from hydra_node.compute.spec import UNKNOWN_DIGEST, make
 from hydra_node.dashboard import pages
@@ -35,15 +35,15 @@ from tests.unit.dashboard import test_pages
 from tests.unit.dashboard.test_pages import ADA, BOB, RESULT, TRAINING, snapshot
 
 
-def certified(step: int, at: int) -> Event:
+def certified(step: int, at: int) -> ContractEvent:
     certificate = Certificate(step, b"", b"", "")
-    return make_event(Certified, job_id=1, attempt=1, certificate=certificate, block=at, timestamp=at)
+    return make_event(Certified, job_id=1, launch=1, certificate=certificate, block=at, timestamp=at)
 
 
-def training_page(later: list[Event], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
+def training_page(later: list[ContractEvent], now: int, load: Any = lambda *_: Loaded(), result: Any = None) -> Any:
     """Return the page of a job of 1,000 steps that began at time 100, given its later events."""
     seen = snapshot(
-        make_event(Restarted, job_id=1, number=1, step=0, attempt=Attempt([ADA, BOB], [], 0)),
+        make_event(Restarted, job_id=1, number=1, step=0, launch=Launch([ADA, BOB], [], 0)),
         *later,
         make_event(JobUpdated, job_id=1, job=test_pages.job()),
         now=now,
@@ -69,7 +69,7 @@ def test_restarts_and_accusations_are_listed() -> None:
     later = [
         certified(100, 200),
         *(make_event(Accused, job_id=1, number=number, accuser=BOB, block=210) for number in range(2)),
-        make_event(Restarted, job_id=1, number=2, step=100, attempt=Attempt([BOB], [ADA], 0), block=220),
+        make_event(Restarted, job_id=1, number=2, step=100, launch=Launch([BOB], [ADA], 0), block=220),
         make_event(BondForfeited, job_id=1, number=1, accuser=BOB, amount=25, block=230),
     ]
     page = training_page(later, 300)
@@ -78,7 +78,7 @@ def test_restarts_and_accusations_are_listed() -> None:
         (100, "An accusation by 0xbbbb…bbbb was dismissed, and its bond burned"),
         (100, "Validators restarted the training and expelled ada"),
     ]
-    assert [mark["kind"] for mark in page["timeline"]["marks"]] == ["accused", "judged", "attempt"]
+    assert [mark["kind"] for mark in page["timeline"]["marks"]] == ["accused", "judged", "launch"]
 
 
 def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:

@@ -20,7 +20,7 @@ from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Resu
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
 from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView
@@ -40,7 +40,7 @@ def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
     return replace(active, **changed)
 
 
-def snapshot(*events: Event, now: int = 0, **fields: Any) -> ChainView:
+def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
     """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
     held = Projection(
         jobs={1: job()},

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from hydra_node.chain.bindings.events import PeerBound, TrainerJoined
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.dashboard.timeline import SegmentSummary, spans_of, timeline
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import sign_binding
@@ -13,7 +13,7 @@ from tests.support.events import make_event
 from tests.unit.dashboard.test_pages import ADA, BOB, REGISTRY, snapshot
 
 
-def joined(wallet: str, identity: Identity) -> list[Event]:
+def joined(wallet: str, identity: Identity) -> list[ContractEvent]:
     signature = sign_binding(identity, 1337, REGISTRY, wallet)
     return [
         make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature),
@@ -21,7 +21,7 @@ def joined(wallet: str, identity: Identity) -> list[Event]:
     ]
 
 
-def plot(events: list[Event], steps: list[dict[str, int]], inner_steps: int = 1) -> dict[str, Any]:
+def plot(events: list[ContractEvent], steps: list[dict[str, int]], inner_steps: int = 1) -> dict[str, Any]:
     records = [
         SimpleNamespace(step=step, members=[*samples], contributors=[*samples], samples=[*samples.values()])
         for step, samples in enumerate(steps)

@@ -21,7 +21,7 @@ def manifest(memory):
     first = memory.add(items.pack(SCHEMA, [item_of(n) for n in (1, 2, 3)]))
     second = memory.add(items.pack(SCHEMA, [item_of(n) for n in (4, 5, 6, 7)]))
     entries = (entry_of(second, 9, (1, 3)), entry_of(first, 4))
-    return Manifest(schema=SCHEMA, licence="CC0-1.0", rule="hydra-score-1", entries=entries)
+    return Manifest(schema=SCHEMA, license="CC0-1.0", rule="hydra-score-1", entries=entries)
 
 
 def test_samples_come_in_manifest_order(memory, manifest):
@@ -64,7 +64,7 @@ def test_an_empty_dataset_loads(memory, manifest):
     "change",
     [
         {"format": "other"},
-        {"licence": 5},
+        {"license": 5},
         {"more": 1},
         {"entries": [1]},
         {"entries": 7},
@@ -83,7 +83,7 @@ def test_malformed_manifests_are_rejected(memory, manifest, change):
         {"payload": "text"},
         {"contributor": "0x12"},
         {"submission": -1},
-        {"licence_hash": b"short"},
+        {"license_hash": b"short"},
         {"accepted": (2, 0)},
         {"accepted": (0, 0)},
         {"accepted": (-1, 0)},

@@ -30,7 +30,7 @@ def campaign_of(ipfs, source, *, sealed=False, image_size=None, **options) -> st
     payload = sealing.seal(schema, found, sealing.Keys.new()) if sealed else items.pack(schema, found)
     entries = (entry_of(ipfs.add(payload), 1, tuple(range(len(found)))),)
     manifest = campaign_manifest.Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="MIT", rule="all", entries=entries
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="MIT", rule="all", entries=entries
     )
     return str(campaign_manifest.save(ipfs, manifest))
 

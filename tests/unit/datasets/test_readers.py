@@ -72,7 +72,7 @@ VALID: dict[str, tuple] = {
     "semicolon.csv": ("a;b;label\r\n1,5;2;0\r\n3;1.004,5;1\r\n;;\r\n", A | {"b": [2, 1004.5]}),
     "string_labels.csv": ("a,label\n1,cat\n2,dog\n", {"a": [1, 2], "label": ["cat", "dog"]}),
     "missing_value.csv": ("a,b,label\n1.5,,0\n3,5,1\n", A | {"b": [None, 5]}),
-    "categories.csv": ("a,colour,label\n1.5,red,0\n3,blue,1\n", A | {"colour": ["red", "blue"]}),
+    "categories.csv": ("a,color,label\n1.5,red,0\n3,blue,1\n", A | {"color": ["red", "blue"]}),
     "quoted_newline.csv": ('text\n"one,\ntwo"\nthree\n', {"text": ["one,\ntwo", "three"]}),
     "zeros.csv": (",a,zip,label\n0,1.5,007,0\n1,3,7,1.0\n", A | {"zip": ["007", "7"]}),
     "real_na.csv": ("text,label\nNA,None\nnull,NA\n", {"text": ["NA", "null"], "label": ["None", "NA"]}),

@@ -8,24 +8,24 @@ import pytest
 from aiohttp import web
 
 from hydra_node.devnet.deployer import Deployer
-from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, Grant, admit
+from hydra_node.devnet.faucet import MAX_PER_HOST, MAX_TOTAL, PERIOD_SECONDS, FaucetLimitError, FaucetPayment, admit
 from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.devnet.proxy import ChainProxy
 
 
 def test_an_account_is_funded_once_per_period() -> None:
-    earlier = [Grant("a", "here", 0)]
-    assert admit(earlier, Grant("a", "there", PERIOD_SECONDS - 1)) is None
-    assert admit(earlier, later := Grant("a", "here", PERIOD_SECONDS)) == [later]
+    earlier = [FaucetPayment("a", "here", 0)]
+    assert admit(earlier, FaucetPayment("a", "there", PERIOD_SECONDS - 1)) is None
+    assert admit(earlier, later := FaucetPayment("a", "here", PERIOD_SECONDS)) == [later]
 
 
 def test_new_accounts_and_hosts_are_limited() -> None:
-    earlier = [Grant(str(n), "here", 0) for n in range(MAX_PER_HOST)]
+    earlier = [FaucetPayment(str(n), "here", 0) for n in range(MAX_PER_HOST)]
     with pytest.raises(FaucetLimitError, match="for each machine"):
-        admit(earlier, Grant("new", "here", 1))
-    assert admit(earlier, Grant("new", "there", 1))
+        admit(earlier, FaucetPayment("new", "here", 1))
+    assert admit(earlier, FaucetPayment("new", "there", 1))
     with pytest.raises(FaucetLimitError, match=f"{MAX_TOTAL} accounts a day"):
-        admit([Grant(str(n), str(n), 0) for n in range(MAX_TOTAL)], Grant("new", "there", 1))
+        admit([FaucetPayment(str(n), str(n), 0) for n in range(MAX_TOTAL)], FaucetPayment("new", "there", 1))
 
 
 @pytest.mark.parametrize(

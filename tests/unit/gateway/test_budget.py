@@ -5,18 +5,25 @@ import itertools
 
 import pytest
 
-from hydra_node.gateway.data.budget import MAX_DAILY, MAX_DAILY_PER_ACCOUNT, Charge, Cost, RelayRefusedError, admit
+from hydra_node.gateway.data.budget import (
+    MAX_DAILY,
+    MAX_DAILY_PER_ACCOUNT,
+    BudgetCharge,
+    Cost,
+    RelayRefusedError,
+    admit,
+)
 
 BUDGET, FREE = Cost(100, 100, 100), Cost(0, 0, 0)
 
 
-def flood(subnets: int, cost: Cost) -> list[Charge]:
+def flood(subnets: int, cost: Cost) -> list[BudgetCharge]:
     """Return the charges after each subnet has submitted under new accounts until it was refused."""
-    charges: list[Charge] = []
+    charges: list[BudgetCharge] = []
     for subnet in range(subnets):
         with contextlib.suppress(RelayRefusedError):
             for account in itertools.count():
-                admit(BUDGET, charges, new := Charge(str(subnet), f"{subnet}-{account}", cost))
+                admit(BUDGET, charges, new := BudgetCharge(str(subnet), f"{subnet}-{account}", cost))
                 charges.append(new)
     return charges
 
@@ -24,11 +31,11 @@ def flood(subnets: int, cost: Cost) -> list[Charge]:
 @pytest.mark.parametrize(("name", "cost"), [("token", Cost(1, 0, 0)), ("gas", Cost(0, 1, 0)), ("disk", Cost(0, 0, 1))])
 def test_floods_leave_room_for_others_and_never_exceed_the_budget(name: str, cost: Cost) -> None:
     assert len(flood(1, cost)) == 25
-    admit(BUDGET, flood(12, cost), Charge("honest", "honest", cost))
+    admit(BUDGET, flood(12, cost), BudgetCharge("honest", "honest", cost))
     charges = flood(30, cost)
     assert len(charges) <= 100
     with pytest.raises(RelayRefusedError, match=f"{name} budget"):
-        admit(BUDGET, charges, Charge("honest", "honest", cost))
+        admit(BUDGET, charges, BudgetCharge("honest", "honest", cost))
 
 
 def test_free_submissions_are_limited_too() -> None:
@@ -40,7 +47,7 @@ def test_one_expensive_campaign_cannot_take_the_budget() -> None:
 
 
 def test_an_account_is_limited_across_subnets_for_a_day() -> None:
-    charges = [Charge(str(subnet), "ada", FREE) for subnet in range(MAX_DAILY_PER_ACCOUNT)]
+    charges = [BudgetCharge(str(subnet), "ada", FREE) for subnet in range(MAX_DAILY_PER_ACCOUNT)]
     with pytest.raises(RelayRefusedError, match="this account"):
-        admit(BUDGET, charges, Charge("new", "ada", FREE))
-    admit(BUDGET, [each._replace(recent=False) for each in charges], Charge("new", "ada", FREE))
+        admit(BUDGET, charges, BudgetCharge("new", "ada", FREE))
+    admit(BUDGET, [each._replace(recent=False) for each in charges], BudgetCharge("new", "ada", FREE))

@@ -11,10 +11,10 @@ import pytest
 
 from harness.virtual_phones import invite, visitor
 from hydra_node.chain.bindings import events
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.gateway.pay import payouts
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import Ledger, Work
+from hydra_node.gateway.pay.ledger import PayoutBook, Work
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.protocol import settlements
@@ -31,7 +31,7 @@ WALLET, PEER = "0xgateway", "peer"
 class History(FakeHistory):
     """The events of one job, each in a block of its own."""
 
-    def add(self, kind: type[Event], **values: Any) -> None:
+    def add(self, kind: type[ContractEvent], **values: Any) -> None:
         blank: dict[str, Any] = {field.name: 0 for field in dataclasses.fields(kind)}
         self.emit(kind, **blank | {"job_id": JOB, "block": self.count + 1} | values)
 
@@ -57,15 +57,15 @@ def history() -> History:
 
 
 @pytest.fixture
-def ledger() -> Iterator[Ledger]:
-    with Ledger.opened(None) as opened:
+def ledger() -> Iterator[PayoutBook]:
+    with PayoutBook.opened(None) as opened:
         opened.open_job(JOB, TERMS)
         opened.record(JOB, 0, Work({ANN: 10, EVE: 10}))
         yield opened
 
 
 @pytest.fixture
-def gateway(history: History, ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> payouts.Payouts:
+def gateway(history: History, ledger: PayoutBook, monkeypatch: pytest.MonkeyPatch) -> payouts.Payouts:
     def trace(*arguments: object) -> set[str]:
         if arguments[-1] != "proof":
             raise StorageError("the accuser withholds this file")
@@ -80,7 +80,7 @@ def gateway(history: History, ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -
     return payouts.Payouts(client, MagicMock(peer_id=PEER), ledger, MagicMock())
 
 
-def test_only_the_file_that_convicted_matters(history: History, ledger: Ledger, gateway: payouts.Payouts) -> None:
+def test_only_the_file_that_convicted_matters(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
     history.add(events.Accused, number=0, cid="withheld")
     history.convict(1, "earlier", "0xother")
     history.convict(2, "proof", WALLET)
@@ -90,7 +90,9 @@ def test_only_the_file_that_convicted_matters(history: History, ledger: Ledger, 
     assert [ledger.statement(each.signer).account.bond for each in (ANN, EVE)] == [90, 0]
 
 
-def test_bonds_stay_locked_until_the_end_is_final(history: History, ledger: Ledger, gateway: payouts.Payouts) -> None:
+def test_bonds_stay_locked_until_the_end_is_final(
+    history: History, ledger: PayoutBook, gateway: payouts.Payouts
+) -> None:
     history.end()
     history.leave_unconfirmed(2)
     gateway.follow_jobs()
@@ -100,12 +102,12 @@ def test_bonds_stay_locked_until_the_end_is_final(history: History, ledger: Ledg
     assert not ledger.books()
 
 
-def test_a_suspect_cannot_risk_a_second_stake(history: History, ledger: Ledger, gateway: payouts.Payouts) -> None:
+def test_a_suspect_cannot_risk_a_second_stake(history: History, ledger: PayoutBook, gateway: payouts.Payouts) -> None:
     guests = [ANN, EVE, visitor(3)]
     for guest in guests:
         invite(ledger, guest.signer, 900)
     ledger.open_job(NEXT_JOB, TERMS)
-    history.add(events.Restarted, attempt=SimpleNamespace(expelled=[WALLET]))
+    history.add(events.Restarted, launch=SimpleNamespace(expelled=[WALLET]))
     gateway.follow_jobs()
     assert list(ledger.pledge(NEXT_JOB, guests).values()) == [0, 0, 900]
 
@@ -116,7 +118,7 @@ def test_a_suspect_cannot_risk_a_second_stake(history: History, ledger: Ledger, 
 
 
 def test_a_repeated_last_step_is_paid_once(
-    history: History, ledger: Ledger, gateway: payouts.Payouts, monkeypatch: pytest.MonkeyPatch
+    history: History, ledger: PayoutBook, gateway: payouts.Payouts, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for _ in range(9):
         ledger.record(JOB, 0, Work({ANN: 10, EVE: 10}))
@@ -128,7 +130,7 @@ def test_a_repeated_last_step_is_paid_once(
     assert ledger.held() == TERMS.wage(20)
 
 
-def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: Ledger, gateway: payouts.Payouts) -> None:
+def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook, gateway: payouts.Payouts) -> None:
     client = MagicMock()
     client.token.balance_of.return_value = 200
     client.stakes.account_of.return_value = SimpleNamespace(active=5, allocated=0)

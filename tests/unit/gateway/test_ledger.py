@@ -13,7 +13,7 @@ from harness.virtual_phones import invite, visitor
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.bonds import WageTerms, check_probability
-from hydra_node.gateway.pay.ledger import ABSENCE_SECONDS, MAX_POSITIONS, Ledger, Unchecked, Visitor, Work
+from hydra_node.gateway.pay.ledger import ABSENCE_SECONDS, MAX_POSITIONS, PayoutBook, Unchecked, Visitor, Work
 
 RATE, WAGE, LIABILITY = 10, 9, 900
 TERMS = WageTerms(RATE, LIABILITY, commission=1000)
@@ -21,12 +21,12 @@ ANN, EVE = visitor(1), visitor(2)
 
 
 @pytest.fixture
-def ledger() -> Iterator[Ledger]:
-    with Ledger.opened(None) as opened:
+def ledger() -> Iterator[PayoutBook]:
+    with PayoutBook.opened(None) as opened:
         yield opened
 
 
-def work(ledger: Ledger, job_id: int, who: Visitor, samples: int) -> None:
+def work(ledger: PayoutBook, job_id: int, who: Visitor, samples: int) -> None:
     """Have a browser compute a certified step."""
     ledger.open_job(job_id, TERMS)
     ledger.pledge(job_id, [who])
@@ -34,17 +34,17 @@ def work(ledger: Ledger, job_id: int, who: Visitor, samples: int) -> None:
     ledger.certify(job_id, {0: samples})
 
 
-def whole_job(ledger: Ledger, job_id: int, who: Visitor, samples: int) -> None:
+def whole_job(ledger: PayoutBook, job_id: int, who: Visitor, samples: int) -> None:
     work(ledger, job_id, who, samples)
     ledger.close_job(job_id, 1, samples * RATE)
 
 
-def backing(ledger: Ledger, job_id: int, who: Visitor) -> int:
+def backing(ledger: PayoutBook, job_id: int, who: Visitor) -> int:
     ledger.open_job(job_id, TERMS)
     return ledger.pledge(job_id, [who])[who.signer]
 
 
-def due(ledger: Ledger) -> int:
+def due(ledger: PayoutBook) -> int:
     return sum(payment.wei for payment in ledger.payments())
 
 
@@ -65,7 +65,7 @@ def test_a_lazy_browser_gains_nothing_even_if_nobody_audits(bond: int, size: int
     assert passes * (bond + lies * size * WAGE) <= bond + 1e-6
 
 
-def test_pay_is_held_back_up_to_the_liability_and_backs_the_next_job(ledger: Ledger) -> None:
+def test_pay_is_held_back_up_to_the_liability_and_backs_the_next_job(ledger: PayoutBook) -> None:
     whole_job(ledger, 1, ANN, 60)
     assert (due(ledger), backing(ledger, 2, ANN)) == (0, 540)
     whole_job(ledger, 2, ANN, 60)
@@ -73,7 +73,7 @@ def test_pay_is_held_back_up_to_the_liability_and_backs_the_next_job(ledger: Led
     assert check_probability(TERMS, backing(ledger, 3, ANN), 1, 0.05) == 0.05
 
 
-def test_only_certified_work_is_a_bond_and_a_step_is_paid_once(ledger: Ledger) -> None:
+def test_only_certified_work_is_a_bond_and_a_step_is_paid_once(ledger: PayoutBook) -> None:
     ledger.open_job(1, TERMS)
     for step in (0, 0, 0, 1, 2):
         ledger.record(1, step, Work({EVE: 10}))
@@ -83,7 +83,7 @@ def test_only_certified_work_is_a_bond_and_a_step_is_paid_once(ledger: Ledger) -
     assert ledger.close_job(1, paid_steps=2, earned=10 * RATE).wages == 10 * WAGE
 
 
-def test_one_bond_backs_one_job_until_that_has_ended(ledger: Ledger) -> None:
+def test_one_bond_backs_one_job_until_that_has_ended(ledger: PayoutBook) -> None:
     whole_job(ledger, 1, EVE, 100)
     assert [backing(ledger, job_id, EVE) for job_id in (2, 3, 2)] == [LIABILITY, 0, LIABILITY]
     ledger.close_job(2, 0, 0)
@@ -91,7 +91,7 @@ def test_one_bond_backs_one_job_until_that_has_ended(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize("lies", [False, True])
-def test_a_bond_leaves_only_once_its_job_has_ended_without_a_lie(ledger: Ledger, lies: bool) -> None:
+def test_a_bond_leaves_only_once_its_job_has_ended_without_a_lie(ledger: PayoutBook, lies: bool) -> None:
     whole_job(ledger, 1, EVE, 100)
     work(ledger, 2, EVE, 10)
     ledger.withdraw(EVE.signer, ANN.payout)
@@ -103,7 +103,7 @@ def test_a_bond_leaves_only_once_its_job_has_ended_without_a_lie(ledger: Ledger,
     assert all(payment.address == ANN.payout for payment in ledger.payments())
 
 
-def test_a_bond_goes_to_a_visitor_who_never_returns(ledger: Ledger) -> None:
+def test_a_bond_goes_to_a_visitor_who_never_returns(ledger: PayoutBook) -> None:
     whole_job(ledger, 1, ANN, 10)
     ledger.release_absent(time.time() + ABSENCE_SECONDS / 2)
     assert due(ledger) == 0
@@ -121,7 +121,7 @@ ACTIONS = st.tuples(
 
 @given(st.lists(ACTIONS, min_size=10, max_size=40))
 def test_every_wei_of_wages_is_held_sent_or_forfeited(actions: list[tuple[str, int, Visitor, int]]) -> None:
-    with Ledger.opened(None, min_payout=50) as ledger:
+    with PayoutBook.opened(None, min_payout=50) as ledger:
         owed = 0
         for action, job_id, who, amount in [*actions, ("close", 1, ANN, 100), ("close", 2, ANN, 100)]:
             ledger.open_job(job_id, TERMS)
@@ -146,7 +146,7 @@ def test_every_wei_of_wages_is_held_sent_or_forfeited(actions: list[tuple[str, i
         assert ledger.held() + due(ledger) == owed
 
 
-def test_an_invitation_serves_one_key_up_to_its_cap_until_it_is_revoked(ledger: Ledger) -> None:
+def test_an_invitation_serves_one_key_up_to_its_cap_until_it_is_revoked(ledger: PayoutBook) -> None:
     with ledger.transaction() as db:
         invitations.remember_page(db, "https://example.org/")
         used, withdrawn = (invitations.create(db, 600).link.partition("=")[2] for _ in range(2))
@@ -164,7 +164,7 @@ def test_an_invitation_serves_one_key_up_to_its_cap_until_it_is_revoked(ledger: 
     assert backing(ledger, 2, ANN) == LIABILITY - 600
 
 
-def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: Ledger) -> None:
+def test_a_revoked_device_is_a_stranger_even_if_it_has_opened_two_links(ledger: PayoutBook) -> None:
     invite(ledger, ANN.signer, 600)
     invite(ledger, ANN.signer, 600)
     with ledger.transaction() as db:
@@ -176,17 +176,17 @@ def test_a_reopened_ledger_keeps_its_terms_its_digests_and_its_bans(tmp_path: Pa
     path = tmp_path / "ledgers" / "ledger.sqlite"
     terms = WageTerms(10**30 + 1, 10**40 + 1, 1000)
     signed = Unchecked(EVE.signer, b"inputs", "0x01")
-    with Ledger.opened(path) as ledger:
+    with PayoutBook.opened(path) as ledger:
         ledger.open_job(1, terms)
         ledger.record(1, 7, Work({EVE: 5}, [signed]))
         ledger.forfeit(1, [EVE.signer])
-    with Ledger.opened(path) as ledger:
+    with PayoutBook.opened(path) as ledger:
         assert ledger.open_job(1, TERMS) == terms
         assert ledger.unchecked(1, 7) == [signed]
         assert not ledger.arrive(EVE)
 
 
-def test_one_subnet_cannot_fill_a_job_or_keep_invited_devices_out(ledger: Ledger) -> None:
+def test_one_subnet_cannot_fill_a_job_or_keep_invited_devices_out(ledger: PayoutBook) -> None:
     ledger.open_job(1, TERMS)
     *crowd, late, guest = (visitor(number)._replace(subnet="one") for number in range(10, 12 + MAX_POSITIONS // 8))
     ledger.record(1, 0, Work(dict.fromkeys(crowd, 1)))
@@ -194,7 +194,7 @@ def test_one_subnet_cannot_fill_a_job_or_keep_invited_devices_out(ledger: Ledger
     assert ledger.pledge(1, [crowd[0], late, guest, ANN]).keys() == {crowd[0].signer, guest.signer, ANN.signer}
 
 
-def test_dust_from_earlier_jobs_opens_no_positions_beyond_the_subnets_share(ledger: Ledger) -> None:
+def test_dust_from_earlier_jobs_opens_no_positions_beyond_the_subnets_share(ledger: PayoutBook) -> None:
     crowd = [visitor(number)._replace(subnet="one") for number in range(10, 10 + MAX_POSITIONS // 4)]
     regular = ANN._replace(subnet="one")
     ledger.open_job(1, TERMS)

@@ -17,7 +17,7 @@ from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.compute import pool
 from hydra_node.gateway.compute.pool import ComputeOptions, Idleness
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.pay.tracing import find_liars
 from hydra_node.gateway.protocol import result_digest
 from tests.support.browser_job import program, samples
@@ -30,13 +30,13 @@ PHONE = Device()
 
 @dataclass
 class Scene:
-    ledger: Ledger
+    ledger: PayoutBook
     gateway: VirtualGateway
     model: FlatModel
     seconds: list[float] = field(default_factory=list)
 
     @classmethod
-    def of(cls, ledger: Ledger, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
+    def of(cls, ledger: PayoutBook, spec: dict[str, Any] | None = None, **options: Any) -> "Scene":
         model = FlatModel.of(program(**spec or {}))
         ledger.open_job(JOB, TERMS)
         return cls(ledger, VirtualGateway(model, ledger, JOB, TERMS, options=ComputeOptions(**options)), model)
@@ -64,8 +64,8 @@ class Scene:
 
 
 @pytest.fixture
-def ledger() -> Iterator[Ledger]:
-    with Ledger.opened(None) as opened:
+def ledger() -> Iterator[PayoutBook]:
+    with PayoutBook.opened(None) as opened:
         yield opened
 
 
@@ -79,7 +79,7 @@ def double(result: Gradient) -> Gradient:
     return result._replace(vector=2 * result.vector)
 
 
-def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: Ledger) -> None:
+def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     fast, slow, distant = map(scene.invited, range(3), (Device(1.0), Device(3.0), Device(1.0, upload=3.0)))
     assert all(scene.train(30))
@@ -93,7 +93,7 @@ def test_unequal_phones_shorten_the_steps_and_are_paid_by_their_speed(ledger: Le
 
 
 @pytest.mark.parametrize("device", [Device(noise=1.5), Device(30.0), Device(upload=20.0), Device(0.0, 0.0, 0.0, 0.0)])
-def test_no_device_lengthens_a_step(ledger: Ledger, device: Device) -> None:
+def test_no_device_lengthens_a_step(ledger: PayoutBook, device: Device) -> None:
     scene = Scene.of(ledger)
     for number in range(15):
         scene.invited(number, device)
@@ -101,7 +101,7 @@ def test_no_device_lengthens_a_step(ledger: Ledger, device: Device) -> None:
     assert all(scene.train(8))
 
 
-def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: Ledger) -> None:
+def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     silent, gone = scene.invited(1), scene.invited(2)
     scene.train(3)
@@ -116,7 +116,7 @@ def test_phones_that_fall_silent_or_vanish_lose_only_their_unfinished_work(ledge
     assert scene.earned(reopened) > earned[1] > 0
 
 
-def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: Ledger) -> None:
+def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds_up(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     phone = scene.invited(1, Device(40.0))
     scene.train(10)
@@ -126,7 +126,7 @@ def test_a_device_that_cannot_deliver_in_time_is_spared_and_told_until_it_speeds
     assert scene.earned(phone) and not phone.browser.idleness
 
 
-def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: Ledger) -> None:
+def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     phone = scene.gateway.connect(1, Device(1.0))
     assert all(scene.train(25))
@@ -135,7 +135,7 @@ def test_a_stranger_is_checked_less_as_its_bond_grows(ledger: Ledger) -> None:
 
 
 @pytest.mark.parametrize(("share", "rate"), [(0.0, 0.05), (0.2, 0.05), (0.2, 1.0)])
-def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, share: float, rate: float) -> None:
+def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: PayoutBook, share: float, rate: float) -> None:
     scene = Scene.of(ledger, newcomer_share=share, check_rate=rate)
     for generation in range(5):
         phones = [scene.gateway.connect(20 * generation + number, PHONE) for number in range(20)]
@@ -146,7 +146,7 @@ def test_ever_new_keys_get_no_more_than_the_newcomers_share(ledger: Ledger, shar
     assert share / 2 * book.computed <= book.checked <= share * book.computed
 
 
-def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: Ledger) -> None:
+def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     for number in range(6):
         scene.invited(number)
@@ -159,7 +159,7 @@ def test_a_flood_of_strangers_does_not_slow_invited_phones_down(ledger: Ledger) 
 
 
 @pytest.mark.parametrize("part", ["vector", "loss", "trace"])
-def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: Ledger, part: str) -> None:
+def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: PayoutBook, part: str) -> None:
     scene = Scene.of(ledger)
     liar = scene.gateway.connect(1, PHONE)
     liar.behavior = partial(flip_last_bit, part=part)
@@ -167,7 +167,7 @@ def test_one_wrong_bit_of_a_stranger_earns_nothing_and_changes_nothing(ledger: L
     assert "wrong" in liar.rejected and not scene.earned(liar)
 
 
-def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in_the_step(ledger: Ledger) -> None:
+def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in_the_step(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger, check_rate=0.25)
     liar = scene.invited(1, Device(0.1, 0.1, 0.1))
     scene.train(3)
@@ -180,7 +180,7 @@ def test_a_liar_that_is_caught_forfeits_at_once_and_none_of_its_results_stays_in
 
 
 @pytest.mark.parametrize("spec", [{}, {"local": {"steps": 3}}], ids=["synchronous", "local steps"])
-def test_tracing_names_the_liar_and_nobody_else(ledger: Ledger, spec: dict[str, Any]) -> None:
+def test_tracing_names_the_liar_and_nobody_else(ledger: PayoutBook, spec: dict[str, Any]) -> None:
     scene = Scene.of(ledger, spec, check_rate=0.0)
     gateway = scene.gateway
     liar, *_ = (scene.invited(number, Device(1.0, 0.1, 0.1)) for number in range(3))
@@ -198,7 +198,7 @@ def test_tracing_names_the_liar_and_nobody_else(ledger: Ledger, spec: dict[str, 
     assert not find_liars(honest, DATA, 0, ledger.unchecked(JOB, 0)), "a forged state frames somebody"
 
 
-def test_no_result_is_used_that_the_ledger_could_not_record(ledger: Ledger) -> None:
+def test_no_result_is_used_that_the_ledger_could_not_record(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     liar = scene.invited(1)
     scene.train(2)
@@ -215,14 +215,14 @@ def test_no_result_is_used_that_the_ledger_could_not_record(ledger: Ledger) -> N
     assert scene.earned(liar) > earned, "a phone must not stop for the night"
 
 
-def test_a_gradient_of_several_waves_has_the_same_bits(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_gradient_of_several_waves_has_the_same_bits(ledger: PayoutBook, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pool, "MAX_WAVE", 10)
     scene = Scene.of(ledger)
     phone = scene.invited(1)
     assert all(scene.train(3)) and scene.earned(phone)
 
 
-def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: Ledger) -> None:
+def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger, check_rate=0.0)
     phone = scene.invited(1)
     scene.train(2)
@@ -237,7 +237,7 @@ def test_results_for_a_canceled_gradient_do_not_enter_the_next(ledger: Ledger) -
     assert all(scene.train(2))
 
 
-def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: Ledger) -> None:
+def test_a_fast_device_that_falls_silent_does_not_idle_the_others(ledger: PayoutBook) -> None:
     scene = Scene.of(ledger)
     for number in range(6):
         scene.invited(number)

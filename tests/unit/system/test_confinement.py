@@ -15,7 +15,7 @@ import pytest
 from hydra_node.roles.participant import diagnosis
 from hydra_node.system.sandbox import confinement, landlock, parent, seccomp
 from hydra_node.system.sandbox.confinement import Grant, Reach
-from hydra_node.system.sandbox.process import CallLimits, Child, CouldNotCheckError, Sandbox, call_once
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, SandboxProcess, call_once
 from hydra_node.system.sandbox.scratch import Scratch
 from tests.support import escapes
 from tests.support import sandbox as hostile
@@ -103,7 +103,7 @@ def test_a_child_has_only_pipes_and_can_be_killed_while_its_parent_serves_it() -
         released.wait()
         return query
 
-    child = Child.start(Grant(serve=serve))
+    child = SandboxProcess.start(Grant(serve=serve))
     with ThreadPoolExecutor(1) as thread:
         asking = thread.submit(child.ask, partial(parent.ask, b"block"), AMPLE)
         assert asked.wait(AMPLE.seconds)

@@ -17,7 +17,7 @@ from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.system.processes import python_command, spawn
 from hydra_node.system.sandbox import process, wire
 from hydra_node.system.sandbox.confinement import NOTHING, Grant
-from hydra_node.system.sandbox.process import CallLimits, Clock, CouldNotCheckError, Sandbox
+from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, TimeBasis
 from tests.support import sandbox as hostile
 from tests.support.paths import ROOT
 from tests.support.systems import not_under_wine
@@ -35,7 +35,7 @@ def spare_the_warm_children(monkeypatch: pytest.MonkeyPatch) -> None:
     ("function", "limits", "reason"),
     [
         (hostile.hang, AMPLE._replace(seconds=0.1), "more than 0 s"),
-        (hostile.hang, AMPLE._replace(seconds=0.1, clock=Clock.CPU), "0 s of CPU time"),
+        (hostile.hang, AMPLE._replace(seconds=0.1, clock=TimeBasis.CPU), "0 s of CPU time"),
         (hostile.exhaust_memory, AMPLE._replace(memory=10**8), "more than 100 MB"),
         (hostile.crash, AMPLE, "ended with status"),
         (hostile.fail_to_allocate, AMPLE, "MemoryError"),
@@ -88,7 +88,7 @@ def test_a_child_inherits_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @not_under_wine("does not report the CPU time of another process")
 async def test_waiting_uses_up_no_cpu_time_but_cannot_last_forever(monkeypatch: pytest.MonkeyPatch) -> None:
-    limits = AMPLE._replace(seconds=0.1, clock=Clock.CPU)
+    limits = AMPLE._replace(seconds=0.1, clock=TimeBasis.CPU)
     with Sandbox() as sandbox:
         await sandbox.call(partial(hostile.process_id), AMPLE)
         await sandbox.call(partial(hostile.sleep, 0.4), limits)

@@ -8,7 +8,7 @@ import pytest
 
 from hydra_node.system import supervisor
 from hydra_node.system.processes import python_command
-from hydra_node.system.supervisor import Child, Identity, ProcessFailedError, Record
+from hydra_node.system.supervisor import Child, PidFile, ProcessFailedError, ProcessIdentity
 from tests.support.systems import has_mode
 
 SECONDS = 30
@@ -32,7 +32,7 @@ def alive(pid: int) -> bool:
 
 def test_a_recorded_process_is_found_and_stopped(tmp_path: Path) -> None:
     child, path = start(tmp_path, LASTS), tmp_path / "record"
-    record = Record(child.identity, {"port": 7})
+    record = PidFile(child.identity, {"port": 7})
     record.save(path)
     assert supervisor.find(path, dict[str, int]) == record
     assert supervisor.stop(path)
@@ -43,8 +43,8 @@ def test_a_recorded_process_is_found_and_stopped(tmp_path: Path) -> None:
 def test_a_stranger_with_a_reused_pid_is_left_alone(tmp_path: Path) -> None:
     stranger = start(tmp_path, LASTS)
     stranger.wait_for_event("hello", SECONDS)
-    earlier = Identity(stranger.process.pid, started="long ago")
-    Record(earlier, None).save(tmp_path / "record")
+    earlier = ProcessIdentity(stranger.process.pid, started="long ago")
+    PidFile(earlier, None).save(tmp_path / "record")
     assert not supervisor.stop(tmp_path / "record")
     earlier.stop()
     assert stranger.identity.running

@@ -4,7 +4,7 @@ from typing import Any, cast
 
 import pytest
 
-from hydra_validator.committee.judge import Inputs, reimburse
+from hydra_validator.committee.judge import VoteInputs, reimburse
 
 
 @pytest.mark.parametrize(
@@ -17,7 +17,7 @@ from hydra_validator.committee.judge import Inputs, reimburse
     ],
 )
 def test_only_a_quorum_excludes_an_input(reports: tuple[tuple[int, bytes], ...], excluded: bool) -> None:
-    exclusion = Inputs(cast(Any, None), 1, 12, reports).exclusion({b"holds": True, b"lacks": False}.get)
+    exclusion = VoteInputs(cast(Any, None), 1, 12, reports).exclusion({b"holds": True, b"lacks": False}.get)
     assert exclusion(lambda held: not held) is excluded
 
 

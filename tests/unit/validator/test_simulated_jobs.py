@@ -34,14 +34,14 @@ def test_no_terms_and_no_cancellation_leave_a_committed_step_unpaid(seed: int) -
     assert simulate(schedule).most_lost == 0, schedule
 
 
-def test_an_honest_job_needs_one_attempt_although_a_validator_proposes_restarts() -> None:
+def test_an_honest_job_needs_one_launch_although_a_validator_proposes_restarts() -> None:
     outcome = simulate(job_with(None))
-    assert (outcome.head.attempt, outcome.most_lost) == (1, 0)
+    assert (outcome.head.launch, outcome.most_lost) == (1, 0)
 
 
 def test_a_crashed_trainer_of_three_causes_no_restart() -> None:
     schedule = dataclasses.replace(job_with(None, steps=20), outages=(Outage("trainer0", 5.0, 7.0),))
-    assert simulate(schedule).head.attempt == 1
+    assert simulate(schedule).head.launch == 1
 
 
 def test_one_trainer_continues_from_the_head_after_a_total_outage() -> None:
@@ -61,14 +61,14 @@ def test_liars_are_expelled(attack: Attack) -> None:
 @pytest.mark.parametrize("attack", [Attack.SILENT, Attack.IDLE, Attack.WITHHOLD])
 def test_the_honest_trainer_gets_a_turn_without_a_stalling_majority(attack: Attack) -> None:
     head = simulate(job_with(attack)).head
-    assert ["trainer2"] in [restart.attempt.roster for restart in head.restarts] and not head.expelled
+    assert ["trainer2"] in [restart.launch.roster for restart in head.restarts] and not head.expelled
 
 
 def test_the_committee_gets_past_a_leader_that_only_sends_heartbeats() -> None:
     trainers = {"trainer0": Attack.IDLE, "trainer1": None, "trainer2": None}
     schedule = dataclasses.replace(job_with(None), trainers=trainers)
     head = simulate(schedule).head
-    assert head.attempt > 1 and head.step == schedule.terms.steps
+    assert head.launch > 1 and head.step == schedule.terms.steps
 
 
 def job_on_a_rival_branch() -> JobSchedule:
@@ -77,7 +77,7 @@ def job_on_a_rival_branch() -> JobSchedule:
 
 def test_a_trainer_stops_working_for_a_branch_that_was_not_certified() -> None:
     outcomes = [simulate(dataclasses.replace(job_on_a_rival_branch(), seed=seed)) for seed in range(4)]
-    assert any(outcome.head.attempt == 1 and outcome.most_lost for outcome in outcomes), "the rival branch never won"
+    assert any(outcome.head.launch == 1 and outcome.most_lost for outcome in outcomes), "the rival branch never won"
 
 
 def works_on_certified_steps(patch: pytest.MonkeyPatch) -> JobSchedule:
@@ -91,7 +91,7 @@ def skips_replays(patch: pytest.MonkeyPatch) -> JobSchedule:
 
 
 def endorses_any_restart(patch: pytest.MonkeyPatch) -> JobSchedule:
-    patch.setattr(Certifier, "endorses", lambda certifier, attempt, now: True)
+    patch.setattr(Certifier, "endorses", lambda certifier, launch, now: True)
     return job_with(None)
 
 

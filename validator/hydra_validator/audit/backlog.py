@@ -25,7 +25,7 @@ from typing import NamedTuple
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import deterrence, estimate
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 
 # Which parts of a step a member replays. Pure functions of the signed record and of the member's secret.
 
@@ -129,7 +129,7 @@ class Backlog:
         is_judging: Set while the member replays an accusation, which may yet stop a cheat.
     """
 
-    def __init__(self, sampling: Sampling, timing: Timing) -> None:
+    def __init__(self, sampling: Sampling, timing: AuditTiming) -> None:
         self.sampling = sampling
         self.replays: list[Replay] = []
         self.is_judging = False

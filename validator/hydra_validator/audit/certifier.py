@@ -9,21 +9,21 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
-from hydra_node.chain.bindings.structs import Attempt
+from hydra_node.chain.bindings.structs import Launch
 from hydra_node.protocol.jobs.head import Head, Restart
 from hydra_validator.audit.backlog import Backlog, StepWork
-from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, Timing
+from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, AuditTiming
 
 RECOVERY_SECONDS = 8.0
 """For which no trainer must have had a quorum before a restart."""
 GATHER_SECONDS = 10.0
-"""For which the first attempt waits for trainers that have joined but are not online."""
+"""For which the first launch waits for trainers that have joined but are not online."""
 FAILURES_BEFORE_TURNS = 2
 MAX_DOUBLINGS = 20
 MAX_EXPELLED = 256  # that the contract accepts in one restart
 
 
-class Checked(NamedTuple):
+class CheckedPosition(NamedTuple):
     """A position in the log that this member has checked: the digests of the last record and of the state after it."""
 
     step: int
@@ -36,11 +36,11 @@ class Trainers:
     """What a member sees of the trainers, by wallet.
 
     Attributes:
-        active: Those that may work, in the order of their lots, each with the attempt during which it joined.
-        online: Those that would take part in a new attempt.
-        has_swarm: Whether any claims to be training in the current attempt, or to hold steps that are not checked yet.
+        active: Those that may work, in the order of their lots, each with the launch during which it joined.
+        online: Those that would take part in a new launch.
+        has_swarm: Whether any claims to be training in the current launch, or to hold steps that are not checked yet.
         slashed: Those whose stake a final round has taken.
-        is_drawing: Whether lots are still to be drawn for the first attempt.
+        is_drawing: Whether lots are still to be drawn for the first launch.
     """
 
     active: Mapping[str, int]
@@ -65,7 +65,7 @@ class Certifier:
         is_closing: Set once trainers must stop, because the job was canceled or nears its deadline.
     """
 
-    def __init__(self, timing: Timing, backlog: Backlog, now: float) -> None:
+    def __init__(self, timing: AuditTiming, backlog: Backlog, now: float) -> None:
         self.head = Head()
         self.is_checking = False
         self.is_closing = False
@@ -73,12 +73,12 @@ class Certifier:
         self._backlog = backlog
         self._terms = timing.terms
         self._segment_steps = timing.segment_steps
-        self._checked: dict[int, Checked] = {}
+        self._checked: dict[int, CheckedPosition] = {}
         self._convicted: set[str] = set()
         self.trainers = Trainers({})
         self._target: int | None = None
         self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = self._observed_at = now
-        self._longest_step = 0.0  # of this attempt, in seconds
+        self._longest_step = 0.0  # of this launch, in seconds
         self._segment_from = 0
         self._segment_began_at = now
 
@@ -88,12 +88,12 @@ class Certifier:
         """Follow the chain."""
         if head.link == self.head.link:
             return
-        is_new_attempt = head.restarts != self.head.restarts
-        if is_new_attempt:
+        is_new_launch = head.restarts != self.head.restarts
+        if is_new_launch:
             self._checked.clear()
             self._longest_step = 0.0
             self._swarm_seen_at = self._checked_at = now
-        if is_new_attempt or head.step >= self._segment_from + self._segment_steps:
+        if is_new_launch or head.step >= self._segment_from + self._segment_steps:
             self._segment_from = head.step
             self._segment_began_at = now
         self._checked = {step: each for step, each in self._checked.items() if step >= head.step}
@@ -114,7 +114,7 @@ class Certifier:
         if len(trainers.online) < self._terms.min_trainers:
             self._too_few_at = now
 
-    def on_resumed(self, position: Checked) -> None:
+    def on_resumed(self, position: CheckedPosition) -> None:
         """Forget all uncertified steps, because this member continues from `position`, which is the head."""
         self._checked = {position.step: position}
         self._backlog.on_resumed(position.step)
@@ -122,7 +122,7 @@ class Certifier:
 
     def on_checked(self, work: StepWork, state: bytes, now: float) -> None:
         """Note that the next step has passed this member's checks, and has led to the state with this digest."""
-        self._checked[work.step + 1] = Checked(work.step + 1, work.record, state)
+        self._checked[work.step + 1] = CheckedPosition(work.step + 1, work.record, state)
         self._backlog.on_checked(work, now)
         self._longest_step = max(self._longest_step, now - self._checked_at)
         self._checked_at = now
@@ -153,7 +153,7 @@ class Certifier:
 
     # certifying
 
-    def certifiable(self, step: int) -> Checked | None:
+    def certifiable(self, step: int) -> CheckedPosition | None:
         """Return the position after `step` steps, if this member would sign a certificate for it."""
         if not self.head.step < step <= self._signable_tip or not self.is_on_head or self.culprits:
             return None
@@ -196,12 +196,12 @@ class Certifier:
 
     # restarting
 
-    def attempt_to_start(self, now: float, also_online: Collection[str] = ()) -> Attempt | None:
-        """Return the attempt to propose, if one is due.
+    def launch_to_start(self, now: float, also_online: Collection[str] = ()) -> Launch | None:
+        """Return the launch to propose, if one is due.
 
         Args:
             now: The current time.
-            also_online: Trainers that other members see. A member endorses only an attempt that considers all that it
+            also_online: Trainers that other members see. A member endorses only a launch that considers all that it
                 sees, so a proposer adds what refusals name until everybody agrees.
         """
         if not self._is_restart_due(now):
@@ -209,19 +209,19 @@ class Certifier:
         culprits = self.culprits
         seen = self.trainers.online.union(also_online).difference(culprits)
         candidates = {wallet: joined for wallet, joined in self.trainers.active.items() if wallet in seen}
-        if len(candidates) < (1 if self.head.attempt else self._terms.min_trainers):
+        if len(candidates) < (1 if self.head.launch else self._terms.min_trainers):
             return None
         roster, opens_at = choose_roster(self.head, candidates, culprits, self._segment_steps)
-        return Attempt(roster, culprits, min(opens_at, self._terms.steps))
+        return Launch(roster, culprits, min(opens_at, self._terms.steps))
 
-    def endorses(self, attempt: Attempt, now: float) -> bool:
+    def endorses(self, launch: Launch, now: float) -> bool:
         """Return whether this member would sign another one's proposal."""
-        return attempt == self.attempt_to_start(now, attempt.roster)
+        return launch == self.launch_to_start(now, launch.roster)
 
     def _is_restart_due(self, now: float) -> bool:
         if self.head.step == self._terms.steps:
             return False
-        if not self.head.attempt:
+        if not self.head.launch:
             everyone_is_here = self.trainers.online.issuperset(self.trainers.active)
             has_gathered = everyone_is_here or now >= self._too_few_at + GATHER_SECONDS
             return has_gathered and not self.trainers.is_drawing
@@ -251,16 +251,16 @@ class Certifier:
 def choose_roster(
     head: Head, candidates: Mapping[str, int], culprits: list[str], segment_steps: int
 ) -> tuple[list[str], int]:
-    """Choose who begins the next attempt.
+    """Choose who begins the next launch.
 
     Usually that is everybody. The committee cannot tell who has stalled a swarm, so after repeated failures the
-    trainers take turns alone, from a queue, with an attempt of everybody after each failed turn. Each successful turn
+    trainers take turns alone, from a queue, with a launch of everybody after each failed turn. Each successful turn
     doubles the next, so those who stall can force only a logarithmic number of passes through that queue.
 
     Args:
         head: The job's head.
-        candidates: The online trainers in the order of their lots, each with the attempt during which it joined.
-        culprits: Those whom this restart expels. An attempt that ends in a conviction has not failed.
+        candidates: The online trainers in the order of their lots, each with the launch during which it joined.
+        culprits: Those whom this restart expels. A launch that ends in a conviction has not failed.
         segment_steps: The job's steps per segment.
 
     Returns:
@@ -268,15 +268,15 @@ def choose_roster(
     """
     queued_in = dict(candidates)
     failures = successful_turns = 0
-    following = Restart(head.step, Attempt([], culprits, 0))
+    following = Restart(head.step, Launch([], culprits, 0))
     for number, (began, ended) in enumerate(itertools.pairwise([*head.restarts, following]), start=1):
-        has_failed = ended.step - began.step < segment_steps and not ended.attempt.expelled
+        has_failed = ended.step - began.step < segment_steps and not ended.launch.expelled
         failures = failures + 1 if has_failed else 0
-        if began.attempt.opens_at > began.step:
+        if began.launch.opens_at > began.step:
             failures = min(failures, FAILURES_BEFORE_TURNS - 1)  # one machine may be too slow where all are not
-            if ended.step >= began.attempt.opens_at:
+            if ended.step >= began.launch.opens_at:
                 successful_turns += 1
-            queued_in.update((wallet, number) for wallet in began.attempt.roster if wallet in queued_in)
+            queued_in.update((wallet, number) for wallet in began.launch.roster if wallet in queued_in)
     if failures < FAILURES_BEFORE_TURNS:
         return list(candidates)[:MAX_FIRST_VIEW], head.step
     first_in_queue = min(queued_in, key=queued_in.__getitem__)

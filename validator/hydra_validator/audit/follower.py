@@ -15,30 +15,30 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import norm
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
-from hydra_node.runner.replay import Offence, false_sample_counts, sampler_after
+from hydra_node.runner.replay import Offense, false_sample_counts, sampler_after
 
 EMPTY_STEPS = 8  # that a job may have beyond half of its steps
 
 
 @dataclass(frozen=True, slots=True)
 class RefutedStep:
-    """A step whose record refutes itself, with the offence of each culprit's peer."""
+    """A step whose record refutes itself, with the offense of each culprit's peer."""
 
     step: SignedStep
-    culprits: dict[str, Offence]
+    culprits: dict[str, Offense]
 
 
 class Follower:
-    """A validator's copy of one attempt's log and state. Blocking and not thread-safe.
+    """A validator's copy of one launch's log and state. Blocking and not thread-safe.
 
     Args:
         spec: The job.
         state: The state at the head, which the follower takes over.
-        swarm: The attempt's swarm ID.
+        swarm: The launch's swarm ID.
         roster: Its first members and first step.
 
     Attributes:
-        views: The attempt's views so far, each signed by the one before it.
+        views: The launch's views so far, each signed by the one before it.
     """
 
     def __init__(self, spec: TrainingSpec, state: TrainState, swarm: bytes, roster: Roster) -> None:
@@ -124,7 +124,7 @@ class Follower:
         try:
             return Log.from_proof(self._swarm, Verifier(), 0, proof, self._roster)
         except CollectiveError as error:
-            raise InvalidStepError(f"the views are not those of this attempt: {error.what}") from error
+            raise InvalidStepError(f"the views are not those of this launch: {error.what}") from error
 
     def _check_terms(self, record: StepRecord, sampler: SamplerState) -> None:
         """Refuse steps that would use up the job without training it, even if every signer is truthful."""

@@ -33,11 +33,11 @@ from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
 from hydra_validator.audit.rounds import STATE_SHARE, TrainingRound
 from hydra_validator.audit.settlement import Reports, RoundInputs
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench, accusation_tag, journal_of
-from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, Services, UnsuitableJobError
+from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, Services, UnsuitableJobError, VoteInputs
 from hydra_validator.committee.retention import keep
-from hydra_validator.events import Audited, Topic
+from hydra_validator.events import Audited, ValidatorTopic
 
 KEPT_CONVICTIONS = 8  # of one job, since a sponsor who sets a tiny stake could otherwise fill the disk with them
 
@@ -90,7 +90,7 @@ class TrainingJudge(Judge):
             self._samples_per_s = await bench.compute("the model", partial(sandboxed.measure, bench.setting))
         job = job_state(self._client.history, self.job_id)
         clock = pace.clock_of(self._client.deployment.chain_id)
-        timing = Timing(bench.spec, bench.terms, clock, job.duration, job.window, self._samples_per_s)
+        timing = AuditTiming(bench.spec, bench.terms, clock, job.duration, job.window, self._samples_per_s)
         # Ed25519 signatures are deterministic, so the secret outlasts the process. It is never sent.
         secret = self.services.host.identity.sign(bench.protocol.encode(), domain="audit-sampling")
         self._member = CommitteeMember(bench, Sampling(bench.spec, bench.terms, self._tickets_share(), secret), timing)
@@ -124,7 +124,7 @@ class TrainingJudge(Judge):
         await race(round_.gather(), self._watch.until_time(deadline))
         return round_.holdings().encode()
 
-    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         round_ = await self._round_of(inputs.opened)
         reports = Reports.of(inputs)
         own = await round_.inputs(reports, trusting=reports)
@@ -180,7 +180,7 @@ class TrainingJudge(Judge):
                 opinion = await self._check_without_model(round_, reports, proposal.result)
                 if opinion.warrants_appeal:
                     return opinion
-            self._report(Notice(f"could check only the pay: {error}", Topic.INPUT_MISSING))
+            self._report(Notice(f"could check only the pay: {error}", ValidatorTopic.INPUT_MISSING))
             return Opinion.CENSORED if await self._omits_available(round_, proposal.inputs) else Opinion.UNKNOWN
         if await self._publish(theirs, pay) != proposal.result:
             # The jury may have reimbursed the challenger, which depends on the committee's inputs.
@@ -210,7 +210,7 @@ class TrainingJudge(Judge):
         due, _ = settlement.settle(inputs, settlement.rewards(inputs))
         return Opinion.UNKNOWN if due == result else Opinion.FALSE
 
-    async def _omits_available(self, round_: TrainingRound, vote: Inputs) -> bool:
+    async def _omits_available(self, round_: TrainingRound, vote: VoteInputs) -> bool:
         """Return whether the segments that a vote excluded can be fetched and are worth more than an appeal."""
         bench = await self._load()
         omitted = Counter[str]()
@@ -224,7 +224,7 @@ class TrainingJudge(Judge):
         fee = job_state(self._client.history, self.job_id).validator_fee
         return omitted.total() * bench.terms.rate_per_sample > 2 * fee
 
-    async def _witness(self, round_: TrainingRound, vote: Inputs) -> int:
+    async def _witness(self, round_: TrainingRound, vote: VoteInputs) -> int:
         """Return the ballot's hash of the common draw. A voter without it loses its fee, but still votes."""
         if not Reports.of(vote).has_state():
             return 0
@@ -234,7 +234,9 @@ class TrainingJudge(Judge):
                 trace = await round_.trace()
         except (HydraError, OSError) as error:  # OSError covers the timeout and a full disk
             reason = str(error) or "timed out"
-            self._report(Notice(f"voting without a witness, which forfeits the fee: {reason}", Topic.NO_WITNESS))
+            self._report(
+                Notice(f"voting without a witness, which forfeits the fee: {reason}", ValidatorTopic.NO_WITNESS)
+            )
             return 0
         return int.from_bytes(execution_hash(trace, "validator", vote.vote_id)[:8], signed=True)
 

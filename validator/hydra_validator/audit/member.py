@@ -21,11 +21,11 @@ from hydra_node.events import Notice
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
 from hydra_node.protocol.jobs.head import Certification, Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
+from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner.journal import (
-    Activity,
     JournalStatus,
+    PeerActivity,
     UnavailableError,
     parse_entry,
     serve_journal,
@@ -35,14 +35,14 @@ from hydra_node.runner.journal import (
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Sampling
-from hydra_validator.audit.certifier import Certifier, Checked, Trainers
+from hydra_validator.audit.certifier import Certifier, CheckedPosition, Trainers
 from hydra_validator.audit.lottery import Lottery
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
-from hydra_validator.audit.timing import Timing
+from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, Topic
+from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
 
 # Draw from the certified steps that a member has not followed.
 
@@ -91,7 +91,7 @@ class MissedSteps:
     async def _draw_from_segment(self, certification: Certification) -> None:
         bench = self._bench
         client = bench.services.watch.client
-        swarm = swarm_id(client, bench.job_id, certification.attempt)
+        swarm = swarm_id(client, bench.job_id, certification.launch)
         trainers = enrollment_of(client, bench.job_id).wallets
         for step in await bench.segment(certification) or ():
             # Accusing an unsigned step, which a captured committee could certify, would cost this member its bond.
@@ -155,7 +155,7 @@ class _Position:
 class CommitteeMember:
     """Moves a job's head together with the other members. Everything that it needs after a crash is on its disk."""
 
-    def __init__(self, bench: Workbench, sampling: Sampling, timing: Timing) -> None:
+    def __init__(self, bench: Workbench, sampling: Sampling, timing: AuditTiming) -> None:
         self._bench = bench
         self._job_id = bench.job_id
         self._report = bench.report
@@ -168,7 +168,7 @@ class CommitteeMember:
         self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
         self._missed = MissedSteps(bench, self._backlog, self._replayer, head_of(self._history, self._job_id))
         self._mover = HeadMover(bench, self._certifier)
-        self._enrollment = Enrollment()
+        self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
         self._position: _Position | None = None
 
@@ -247,14 +247,14 @@ class CommitteeMember:
             except FollowerLostError:
                 self._position = None
             except CouldNotCheckError as error:
-                self._report(Notice(str(error), Topic.INPUT_MISSING))
+                self._report(Notice(str(error), ValidatorTopic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _advance(self) -> bool:
         """Audit one step, or return to the head if this member's log is not on it. Return whether that was progress."""
         position = self._position
         self._missed.on_head(self._certifier.head)
-        if not self._certifier.head.attempt:
+        if not self._certifier.head.launch:
             await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
             return False
         if position is None or self._has_left_head(position):
@@ -277,7 +277,7 @@ class CommitteeMember:
         bench = self._bench
         head = self._certifier.head
         await self._missed.draw_up_to(head)
-        swarm = swarm_id(self._client, self._job_id, head.attempt)
+        swarm = swarm_id(self._client, self._job_id, head.launch)
         roster = Roster(self._enrollment.peers(head.roster), head.first_step)
         call = partial(sandboxed.resume, bench.setting, head.step, head.state, swarm, roster)
         if not await bench.follow("the state", call):
@@ -285,29 +285,29 @@ class CommitteeMember:
             if not has_state or not await bench.follow("the state", call):
                 return False
         self._position = _Position(head, head.step, needs_previous=head.step > head.first_step)
-        self._certifier.on_resumed(Checked(head.step, head.record, head.state))
+        self._certifier.on_resumed(CheckedPosition(head.step, head.record, head.state))
         return True
 
     async def _offers(self, position: _Position) -> AsyncGenerator[tuple[str, OfferedStep], None]:
         """Yield each source's version of the step that `position` needs. This member's own journal comes first."""
-        attempt = position.origin.attempt
+        launch = position.origin.launch
         known_views = position.views
         wanted = position.step - 1 if position.needs_previous else position.step
         certified = position.origin.record if position.needs_previous else b""
         if position.rereads_journal:
             with contextlib.suppress(FileNotFoundError, InvalidStepError):
-                views, entry = await asyncio.to_thread(self._bench.journal.read_step, attempt, wanted, known_views)
-                yield "the journal", OfferedStep(attempt, views, entry, is_stored=True)
+                views, entry = await asyncio.to_thread(self._bench.journal.read_step, launch, wanted, known_views)
+                yield "the journal", OfferedStep(launch, views, entry, is_stored=True)
             position.rereads_journal = False  # it ends here, or continues on an abandoned branch
 
         async def fetch(peer: str) -> tuple[str, OfferedStep]:
-            views, entry = await self._sources.read_step(peer, attempt, wanted, known_views, certified)
-            return peer, OfferedStep(attempt, views, entry, is_stored=False)
+            views, entry = await self._sources.read_step(peer, launch, wanted, known_views, certified)
+            return peer, OfferedStep(launch, views, entry, is_stored=False)
 
         offers = self._sources.step_offers(
-            has_it=lambda status: status.attempt == attempt and status.steps > wanted,
+            has_it=lambda status: status.launch == launch and status.steps > wanted,
             fetch=fetch,
-            is_wanted=lambda: self._certifier.head.attempt == attempt and self._position is position,
+            is_wanted=lambda: self._certifier.head.launch == launch and self._position is position,
         )
         async with contextlib.aclosing(offers):
             async for each in offers:
@@ -374,7 +374,9 @@ class CommitteeMember:
             try:
                 judgment = await self._bench.judgment(accused, in_vote=False)
             except Exception as error:  # noqa: BLE001  a stranger's file must not stop this member's other duties
-                self._report(Notice(f"could not check accusation {accused.number}: {error}", Topic.INPUT_MISSING))
+                self._report(
+                    Notice(f"could not check accusation {accused.number}: {error}", ValidatorTopic.INPUT_MISSING)
+                )
                 if self._bench.is_postponed(accused):
                     await self._watch.until(lambda: self._bench.has_judged(accused))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
@@ -399,7 +401,7 @@ class CommitteeMember:
             try:
                 await self._lottery.draw(self._enrollment, self._watch.seed_after)
             except HydraError as error:
-                self._report(Notice(f"could not draw a trainer's lot: {error}", Topic.INPUT_MISSING))
+                self._report(Notice(f"could not draw a trainer's lot: {error}", ValidatorTopic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             await self._watch.next_update()
 
@@ -420,13 +422,13 @@ class CommitteeMember:
         active = self._enrollment.active()
         online = self._sources.statuses
         statuses = {wallet: online[peer] for peer, wallet in active.items() if peer in online}
-        current = [status for status in statuses.values() if status.attempt == self._certifier.head.attempt]
+        current = [status for status in statuses.values() if status.launch == self._certifier.head.launch]
         checked = self._status().steps
         closes_at = job_state(self._history, self._job_id).started_at + self._certifier.timing.application_seconds
         return Trainers(
             active={wallet: self._enrollment.joined_in[wallet] for wallet in self._lottery.order(self._enrollment)},
-            online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not Activity.SERVING),
-            has_swarm=any(each.activity is Activity.TRAINING or each.steps > checked for each in current),
+            online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not PeerActivity.SERVING),
+            has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),
             slashed=self._enrollment.slashed,
             is_drawing=self._lottery.is_drawing(self._enrollment, closes_at, self._watch.now),
         )
@@ -438,4 +440,4 @@ class CommitteeMember:
     def _status(self) -> JournalStatus:
         if self._position is None:
             return JournalStatus()
-        return JournalStatus(Activity.SERVING, self._position.origin.attempt, self._position.step)
+        return JournalStatus(PeerActivity.SERVING, self._position.origin.launch, self._position.step)

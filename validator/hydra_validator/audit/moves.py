@@ -12,7 +12,7 @@ import msgspec
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
@@ -26,7 +26,7 @@ from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.replayer import work_of
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import HeadCertified, HeadRestarted, Topic
+from hydra_validator.events import HeadCertified, HeadRestarted, ValidatorTopic
 
 ANSWER_SECONDS = 5.0
 MAX_NAMED_ONLINE = 1024
@@ -38,7 +38,7 @@ class _Proposal(msgspec.Struct, frozen=True):
 
     link: bytes
     certificate: Certificate | None = None
-    attempt: Attempt | None = None
+    launch: Launch | None = None
 
 
 class _Answer(msgspec.Struct, frozen=True):
@@ -98,7 +98,7 @@ class HeadMover:
         head = self._certifier.head
         prepared = self._next
         now = time.monotonic()
-        move: Move | None = self._certifier.attempt_to_start(now, prepared.also_online)
+        move: Move | None = self._certifier.launch_to_start(now, prepared.also_online)
         if move is None:
             step = self._certifier.step_to_certify(now)
             move = None if step is None else await self._draft(step)
@@ -113,7 +113,7 @@ class HeadMover:
             if signatures is not None and await self._watch.call(self._send, head.link, move, signatures):
                 self._announce(head, move)
         except HydraError as error:
-            self._bench.report(Notice(f"could not move the head: {error}", Topic.MOVE_FAILED))
+            self._bench.report(Notice(f"could not move the head: {error}", ValidatorTopic.MOVE_FAILED))
 
     @contextlib.contextmanager
     def answering(self) -> Iterator[None]:
@@ -132,7 +132,7 @@ class HeadMover:
             proposal = msgspec.msgpack.decode(message.body, type=_Proposal)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed proposal: {error}") from error
-        move = proposal.certificate or proposal.attempt
+        move = proposal.certificate or proposal.launch
         follows_head = proposal.link == self._certifier.head.link
         signature = b""
         if move is not None and follows_head and await self._endorses(wallets[peer], move):
@@ -141,7 +141,7 @@ class HeadMover:
         return Message(msgspec.msgpack.encode(_Answer(signature, online)))
 
     async def _endorses(self, proposer: str, move: Move) -> bool:
-        if isinstance(move, Attempt):
+        if isinstance(move, Launch):
             return self._certifier.endorses(move, time.monotonic())
         if self._certifier.certifiable(move.step) is None:
             return False
@@ -176,7 +176,7 @@ class HeadMover:
         if digest != self._digest:
             self._digest = digest
             self._signatures = {self._client.address: self._client.sign_message(digest)}
-        proposal = _Proposal(link, certificate=move) if isinstance(move, Certificate) else _Proposal(link, attempt=move)
+        proposal = _Proposal(link, certificate=move) if isinstance(move, Certificate) else _Proposal(link, launch=move)
         body = msgspec.msgpack.encode(proposal)
         peers = committee_peers(self._client, self._job_id)
         requests = [self._ask(wallet, peer, body) for wallet, peer in peers.items() if wallet not in self._signatures]
@@ -237,7 +237,5 @@ class HeadMover:
         if isinstance(move, Certificate):
             report(HeadCertified(f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step))
         else:
-            text = f"attempt {head.attempt + 1} begins at step {head.step:,}"
-            report(
-                HeadRestarted(text, attempt=head.attempt + 1, roster=list(move.roster), expelled=list(move.expelled))
-            )
+            text = f"launch {head.launch + 1} begins at step {head.step:,}"
+            report(HeadRestarted(text, launch=head.launch + 1, roster=list(move.roster), expelled=list(move.expelled)))

@@ -23,7 +23,7 @@ from hydra_validator.audit import sandboxed
 from hydra_validator.audit.backlog import Backlog, Replay, StepWork
 from hydra_validator.audit.sandboxed import Refuted
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import Convicted, Replayed, Topic
+from hydra_validator.events import Convicted, Replayed, ValidatorTopic
 
 RETRY_SECONDS = 15
 
@@ -122,11 +122,11 @@ class Replayer:
     def accuse(self, number: int, record: bytes, false: Refuted) -> None:
         """Stop signing for the culprits of a step, and have the other members replay it too."""
         wallets = enrollment_of(self._watch.client, self._bench.job_id).wallets
-        offences = {wallets[peer]: offence.value for peer, offence in false.culprits.items()}
-        self._unsent.append(_Finding(record, false.evidence, frozenset(offences)))
-        self._on_convicted(offences)
-        for wallet, offence in offences.items():
-            self._bench.report(Convicted(f"step {number} is false: {wallet} {offence}", step=number, trainer=wallet))
+        offenses = {wallets[peer]: offense.value for peer, offense in false.culprits.items()}
+        self._unsent.append(_Finding(record, false.evidence, frozenset(offenses)))
+        self._on_convicted(offenses)
+        for wallet, offense in offenses.items():
+            self._bench.report(Convicted(f"step {number} is false: {wallet} {offense}", step=number, trainer=wallet))
 
     async def _keep_replaying(self) -> None:
         while True:
@@ -138,7 +138,7 @@ class Replayer:
                     pass
                 self._has_work.clear()
             except HydraError as error:
-                self._bench.report(Notice(str(error), Topic.INPUT_MISSING))
+                self._bench.report(Notice(str(error), ValidatorTopic.INPUT_MISSING))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
 
     async def _keep_accusing(self) -> None:
@@ -149,7 +149,7 @@ class Replayer:
                 await self._send(finding)
             except HydraError as error:
                 self._cannot_accuse = True
-                self._bench.report(Notice(f"cannot accuse yet: {error}", Topic.ACCUSATION_DELAYED))
+                self._bench.report(Notice(f"cannot accuse yet: {error}", ValidatorTopic.ACCUSATION_DELAYED))
                 await self._watch.until_time(self._watch.now + RETRY_SECONDS)
             else:
                 self._cannot_accuse = False

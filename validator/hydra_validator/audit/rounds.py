@@ -25,11 +25,11 @@ from hydra_node.protocol.jobs.segments import (
 )
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.audit import sandboxed
-from hydra_validator.audit.settlement import Finding, Holdings, PaidSegment, Reports, RoundInputs
+from hydra_validator.audit.settlement import Holdings, JudgedAccusation, PaidSegment, Reports, RoundInputs
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.committee.judge import DELIVERY_SHARE
 from hydra_validator.committee.resources import is_own_failure
-from hydra_validator.events import Topic
+from hydra_validator.events import ValidatorTopic
 
 STATE_SHARE = 1 / 4
 """The part of a window for which anything else waits for the state at the head."""
@@ -58,7 +58,7 @@ class TrainingRound:
         self._bench = bench
         self._enrollment = enrollment_of(client, bench.job_id, before=opened)
         self._segments: dict[int, Segment | None] = {}
-        self._findings: dict[int, Finding] = {}
+        self._findings: dict[int, JudgedAccusation] = {}
         self._undelivered: set[int] = set()
         self._lacks_segment = False
         self._model: str | None = None
@@ -83,7 +83,7 @@ class TrainingRound:
         segments = self._gather_segments()
         for error in await asyncio.gather(segments, state, *accusations, return_exceptions=True):
             if isinstance(error, BaseException):
-                self._bench.report(Notice(f"could not check an input: {error}", Topic.INPUT_MISSING))
+                self._bench.report(Notice(f"could not check an input: {error}", ValidatorTopic.INPUT_MISSING))
 
     def holdings(self) -> Holdings:
         """Return this validator's report."""
@@ -159,7 +159,7 @@ class TrainingRound:
                 adopted = jury.finding(accused.number) if jury else None
                 findings[accused.number] = adopted or await self.finding(accused)
             elif vote.dismisses(accused.number):
-                findings[accused.number] = Finding()
+                findings[accused.number] = JudgedAccusation()
 
         model = ""
         if self._names_model(vote):
@@ -232,7 +232,7 @@ class TrainingRound:
         if steps is None:
             return None
         spec = self._bench.spec
-        swarm = swarm_id(self._bench.services.watch.client, self._bench.job_id, certification.attempt)
+        swarm = swarm_id(self._bench.services.watch.client, self._bench.job_id, certification.launch)
         samples = Counter[str]()
         for step in steps:
             record = step.record
@@ -246,10 +246,12 @@ class TrainingRound:
         paid = PaidSegment(samples, [step.metrics() for step in steps])
         return Segment(paid, frozenset(records.digest(step.record) for step in steps))
 
-    async def finding(self, accused: Accused) -> Finding:
+    async def finding(self, accused: Accused) -> JudgedAccusation:
         """Judge an accusation on this machine. Also raises CouldNotCheckError."""
         judgment = await self._bench.judgment(accused)
-        finding = Finding(judgment, await self._is_certified(judgment)) if judgment.culprits else Finding()
+        finding = (
+            JudgedAccusation(judgment, await self._is_certified(judgment)) if judgment.culprits else JudgedAccusation()
+        )
         self._findings[accused.number] = finding
         return finding
 

@@ -35,7 +35,7 @@ from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, store_evidence
 from hydra_node.runner import accusations
 from hydra_node.runner.journal import Journal, checkpoint_interval
-from hydra_node.runner.replay import Offence, Verdict, replay_contribution, replay_in_parts, sampler_after
+from hydra_node.runner.replay import Offense, Verdict, replay_contribution, replay_in_parts, sampler_after
 from hydra_validator.audit.follower import Follower, RefutedStep
 
 MAX_OPERATIONS_PER_SECOND = 2e11  # more than one processor core achieves
@@ -63,9 +63,9 @@ class Setting(NamedTuple):
 
 
 class OfferedStep(NamedTuple):
-    """A step of an `attempt`, with the `views` since the last step. It `is_stored` if it comes from the journal."""
+    """A step of a `launch`, with the `views` since the last step. It `is_stored` if it comes from the journal."""
 
-    attempt: int
+    launch: int
     views: list[Entry]
     entry: Entry
     is_stored: bool
@@ -79,13 +79,13 @@ class Passed(msgspec.Struct, tag=True):
 
 
 class Refuted(msgspec.Struct, tag=True):
-    """A false step: the offence of each culprit's peer, and the CID of the file that proves it."""
+    """A false step: the offense of each culprit's peer, and the CID of the file that proves it."""
 
-    culprits: dict[str, Offence]
+    culprits: dict[str, Offense]
     evidence: str
 
 
-class Progress(NamedTuple):
+class ReplayProgress(NamedTuple):
     """Whether a replay `is_finished`, the processor `seconds` that it has taken so far, and what it has `refuted`."""
 
     is_finished: bool
@@ -206,7 +206,7 @@ def import_state(setting: Setting, folder: str, step: int, digest: bytes) -> boo
 
 
 def resume(setting: Setting, step: int, digest: bytes, swarm: bytes, roster: Roster) -> bool:
-    """Follow an attempt from the state with `digest` after `step` steps. Return False if the journal lacks it."""
+    """Follow a launch from the state with `digest` after `step` steps. Return False if the journal lacks it."""
     loaded = _load(setting)
     loaded.rewound = None
     state = loaded.journal.rebuild(loaded.job.program, step, digest)
@@ -219,7 +219,7 @@ def locate(setting: Setting, offer: OfferedStep, digest: bytes) -> None:
     """Run `Follower.locate` and store the step. Raises InvalidStepError or FollowerLostError."""
     loaded = _load(setting)
     loaded.require_follower().locate(offer.views, offer.entry, digest)
-    loaded.journal.add_proof(offer.attempt, offer.views, offer.entry)
+    loaded.journal.add_proof(offer.launch, offer.views, offer.entry)
 
 
 def check(
@@ -242,7 +242,7 @@ def check(
         evidence = accusations.publish_evidence(loaded.ipfs, charge, follower.state, setting.tag)
         return Refuted(outcome.culprits, evidence)
     if not offer.is_stored:
-        loaded.journal.add_step(offer.attempt, follower.views, offer.entry)
+        loaded.journal.add_step(offer.launch, follower.views, offer.entry)
     loaded.journal.checkpoint(follower.state, floor, checkpoint_interval(setting.spec), keep)
     return Passed(outcome, follower.state.digest())
 
@@ -292,7 +292,7 @@ def measure(setting: Setting) -> float:
     return profiler.measure(loaded.model, loaded.job.samples)
 
 
-def replay(setting: Setting, file: str, peer: str | None) -> Progress:
+def replay(setting: Setting, file: str, peer: str | None) -> ReplayProgress:
     """Recompute one contribution of a saved step: that of `peer`, or else the next part of the whole step.
 
     Raises:
@@ -308,11 +308,11 @@ def replay(setting: Setting, file: str, peer: str | None) -> Progress:
         verdict = replay_contribution(model, loaded.job.samples, state, step.record, peer)
         seconds = time.process_time() - started
     if verdict is None or not verdict.culprits:
-        return Progress(verdict is not None, seconds)
+        return ReplayProgress(verdict is not None, seconds)
     step, state = _read_saved(loaded, file)
     charge = accusations.Charge.of(step, verdict.culprits)
     evidence = accusations.publish_evidence(loaded.ipfs, charge, state, setting.tag)
-    return Progress(True, seconds, Refuted(verdict.culprits, evidence))
+    return ReplayProgress(True, seconds, Refuted(verdict.culprits, evidence))
 
 
 def _replay_next_part(loaded: _Loaded, file: str) -> tuple[Verdict | None, float]:

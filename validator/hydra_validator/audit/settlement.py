@@ -21,7 +21,7 @@ from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, decode_canonical
 from hydra_node.protocol.settlements import Penalty, SettlementDocument, TrainerStatement
 from hydra_node.runner.accusations import Judgment
-from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, Inputs, ProposedResult, reimburse
+from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, ProposedResult, VoteInputs, reimburse
 
 MAX_PENALTIES = 64  # that the contract accepts in one result
 MAX_FALSE_STEPS = 1024  # that a document names
@@ -145,11 +145,11 @@ def _new_samples(inputs: RoundInputs) -> Counter[str]:
 
 
 def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
-    offences: dict[str, str] = {}
+    offenses: dict[str, str] = {}
     for number in sorted(inputs.judgments):
         judgment = inputs.judgments[number]
-        for wallet, offence in judgment.culprits.items():
-            offences.setdefault(wallet.lower(), f"{offence.value} in step {judgment.step}")
+        for wallet, offense in judgment.culprits.items():
+            offenses.setdefault(wallet.lower(), f"{offense.value} in step {judgment.step}")
 
     new_samples = _new_samples(inputs)
     before = {statement.account: statement for statement in inputs.previous.trainers}
@@ -158,9 +158,9 @@ def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
         account = wallet.lower()
         earlier = before.get(account, TrainerStatement(account))
         samples = earlier.samples + new_samples[account]
-        offence_text = earlier.offence or offences.get(account, "")
-        if samples or offence_text:
-            statements.append(TrainerStatement(account, str(peer), samples, offence_text))
+        offense_text = earlier.offense or offenses.get(account, "")
+        if samples or offense_text:
+            statements.append(TrainerStatement(account, str(peer), samples, offense_text))
     return tuple(statements)
 
 
@@ -170,7 +170,7 @@ def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
 T = TypeVar("T")
 
 
-class Finding(msgspec.Struct, frozen=True, array_like=True):
+class JudgedAccusation(msgspec.Struct, frozen=True, array_like=True):
     """The `judgment` of an accusation, and whether the step that it refutes `is_certified`."""
 
     judgment: Judgment = Judgment()
@@ -181,7 +181,7 @@ class _Encoded(msgspec.Struct, array_like=True):
     """`Holdings` on chain, with pairs, because a canonical map has only text as keys."""
 
     segments: int
-    findings: list[tuple[int, Finding]]
+    findings: list[tuple[int, JudgedAccusation]]
     undelivered: frozenset[int]
     model: str | None
 
@@ -197,7 +197,7 @@ class Holdings(msgspec.Struct, frozen=True):
     """
 
     segments: int = 0
-    findings: dict[int, Finding] = {}
+    findings: dict[int, JudgedAccusation] = {}
     undelivered: frozenset[int] = frozenset()
     model: str | None = None
 
@@ -237,7 +237,7 @@ class Reports:
         self._by_jury = by_jury
 
     @classmethod
-    def of(cls, vote: Inputs) -> Self:
+    def of(cls, vote: VoteInputs) -> Self:
         """Decode the reports of a vote."""
         decoded = [(weight, Holdings.decode(data)) for weight, data in vote.reports]
         return cls([(weight, held) for weight, held in decoded if held is not None], vote.quorum, by_jury=vote.by_jury)
@@ -267,7 +267,7 @@ class Reports:
             return self.model() is not None
         return not self._has_quorum(lambda held: held.model is None)
 
-    def finding(self, number: int) -> Finding | None:
+    def finding(self, number: int) -> JudgedAccusation | None:
         """Return the finding that a quorum has reported for an accusation, if any."""
         return self._agreed(lambda held: held.findings.get(number))
 

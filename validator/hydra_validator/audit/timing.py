@@ -13,7 +13,7 @@ MAX_STALL_DOUBLINGS = 2
 
 
 @dataclass(frozen=True)
-class Timing:
+class AuditTiming:
     """A job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
 
     spec: TrainingSpec
@@ -46,16 +46,16 @@ class Timing:
         """The time from a member's finding until the others have its evidence."""
         return self.clock.accuse_seconds + estimate.checkpoint_bytes(self.spec) / self.clock.link_speed
 
-    def stall_seconds(self, fruitless_attempts: int = 0) -> float:
+    def stall_seconds(self, fruitless_launches: int = 0) -> float:
         """Return how long to wait for a step before a restart.
 
         An honest trainer may have to download a checkpoint at home and compute a step alone. It may also be much slower
-        than this member, so the time to compute doubles with each attempt in which no step was certified.
+        than this member, so the time to compute doubles with each launch in which no step was certified.
         """
         spec = self.spec
         # The all-reduce sends up to two vectors, and a validator fetches a third.
         transfer = (estimate.checkpoint_bytes(spec) + 3 * vector_format(spec).width) / HOME_LINK_SPEED
-        slowdown: int = 2 ** min(fruitless_attempts, MAX_STALL_DOUBLINGS)
+        slowdown: int = 2 ** min(fruitless_launches, MAX_STALL_DOUBLINGS)
         compute = slowdown * estimate.step_seconds(spec, self.samples_per_s, trainers=1)
         needed = transfer + compute + estimate.LATENCY_SECONDS
         return max(self.clock.min_stall_seconds, estimate.TIME_MARGIN * needed)

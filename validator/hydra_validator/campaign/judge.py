@@ -22,7 +22,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import standings
-from hydra_node.protocol.campaigns.keys import Access, get_access
+from hydra_node.protocol.campaigns.keys import ItemAccess, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
@@ -36,17 +36,17 @@ from hydra_validator.committee.files import read_chunks, read_file
 from hydra_validator.committee.judge import (
     DELIVERY_SHARE,
     LOST_INPUT_DIVISOR,
-    Inputs,
     Judge,
     Opinion,
     ProposedResult,
     Services,
     UnsuitableJobError,
+    VoteInputs,
     reimburse,
 )
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.votes import proposal_of
-from hydra_validator.events import CampaignScored, SubmissionRefused, Topic
+from hydra_validator.events import CampaignScored, SubmissionRefused, ValidatorTopic
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import MAX_REFERENCE, CampaignScore, InvalidReferenceError, seed_of
 
@@ -164,7 +164,7 @@ class CampaignJudge(Judge):
             undecided |= set(reveals) - scorable - payloads.withheld
         for reveal in undecided:
             text = f"could not check submission {reveal.id}: its sandbox crashed, or time ran out"
-            self.services.report(Notice(text, Topic.INPUT_MISSING, job=self.job_id, submission=reveal.id))
+            self.services.report(Notice(text, ValidatorTopic.INPUT_MISSING, job=self.job_id, submission=reveal.id))
         if undecided and not scorable:
             # The cause may well be this machine, and leaving everybody out would give the sponsor the data for nothing.
             raise UnsuitableJobError("no submission could be checked")
@@ -173,7 +173,7 @@ class CampaignJudge(Judge):
             holdings += _bitmap(undecided).to_bytes(self._report_bytes, "little")
         return holdings
 
-    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         await self._require_keys()
         result = await self._result(inputs, contested)
         score = await self._evaluate(inputs.opened, self._included(inputs))
@@ -230,7 +230,7 @@ class CampaignJudge(Judge):
         reveals = (Reveal.of(event, standing[event.submission_id]) for event in shown)
         return sorted(reveals, key=lambda reveal: reveal.id)
 
-    def _included(self, inputs: Inputs, *, with_undecided: bool = False) -> frozenset[Reveal]:
+    def _included(self, inputs: VoteInputs, *, with_undecided: bool = False) -> frozenset[Reveal]:
         """Return the submissions that a vote scores or, `with_undecided`, all that keep their bonds."""
         size = self._report_bytes
 
@@ -325,7 +325,7 @@ class CampaignJudge(Judge):
             return False
         if not self._job.started_at:
             return True  # every member receives them
-        return await asyncio.to_thread(get_access, self._client, self.job_id, self._client.address) is Access.ALL
+        return await asyncio.to_thread(get_access, self._client, self.job_id, self._client.address) is ItemAccess.ALL
 
     async def _require_keys(self) -> None:
         if not await self._may_decrypt():
@@ -369,7 +369,9 @@ class CampaignJudge(Judge):
         try:
             await self._evaluate(opened, await self._scorable())
         except HydraError as error:  # the report is due in any case
-            self.services.report(Notice(f"campaign {self.job_id}: {error}", Topic.SCORING_FAILED, job=self.job_id))
+            self.services.report(
+                Notice(f"campaign {self.job_id}: {error}", ValidatorTopic.SCORING_FAILED, job=self.job_id)
+            )
 
     async def _header(self, opened: RoundOpened) -> report.ReportHeader:
         policy = (await self._load()).policy
@@ -395,7 +397,7 @@ class CampaignJudge(Judge):
                 earned[reveal.contributor] += amount
         return earned
 
-    async def _reimbursement(self, inputs: Inputs, contested: ProposedResult) -> report.Appeal | None:
+    async def _reimbursement(self, inputs: VoteInputs, contested: ProposedResult) -> report.Appeal | None:
         """Return the pay after a challenger is reimbursed, or None if its appeal changed no input."""
         included, original = self._included(inputs), self._included(contested.inputs)
         if included == original:
@@ -411,7 +413,7 @@ class CampaignJudge(Judge):
         earned = dict(await self._earnings(inputs.opened, included))
         return report.Appeal(contested.challenger, reimburse(earned, before, contested.challenger, fee))
 
-    async def _result(self, inputs: Inputs, contested: ProposedResult | None) -> Result:
+    async def _result(self, inputs: VoteInputs, contested: ProposedResult | None) -> Result:
         """Compute the result of a vote and store its report."""
         included = self._included(inputs)
         reveals = self._reveals()

@@ -27,7 +27,7 @@ from hydra_node.session.node import Node
 from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import NO_MODELS, CampaignScore, Submission, score_campaign
+from hydra_validator.scoring.score import NO_MODELS, CampaignScore, RevealedSubmission, score_campaign
 
 MIN_HONEST_ACCEPTED, MAX_WRONG_ACCEPTED = 0.9, 0.05
 _HELD_OUT = 5  # every fifth item
@@ -77,7 +77,9 @@ class LocalCampaign:
 
     def describe(self, lots: Sequence[LocalLot], standing: Standing) -> tuple[list[dict[str, Any]], list[Coverage]]:
         """Return the outcome of each lot and of each group. Raises InvalidReferenceError."""
-        submissions = [Submission(number, lot.path, lot.items, standing=standing) for number, lot in enumerate(lots)]
+        submissions = [
+            RevealedSubmission(number, lot.path, lot.items, standing=standing) for number, lot in enumerate(lots)
+        ]
         scored = self._score(submissions)
         outcomes = [
             {
@@ -106,7 +108,7 @@ class LocalCampaign:
         random = np.random.default_rng(0)
         shuffled = [known[index] for index in random.permutation(len(known))]
         held_out = tuple(shuffled[: len(shuffled) // _HELD_OUT])
-        lots = [Submission(0, "honest_accepted", held_out)]
+        lots = [RevealedSubmission(0, "honest_accepted", held_out)]
         classes = self.schema.classes
         if classes > 1:
             facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())
@@ -116,7 +118,7 @@ class LocalCampaign:
                 Item(item.features, (item.label + int(random.integers(1, classes))) % classes) for item in held_out
             ]
             # These come first, or they would be rejected as copies.
-            lots.insert(0, Submission(0, "wrong_labels_accepted", tuple(wrong)))
+            lots.insert(0, RevealedSubmission(0, "wrong_labels_accepted", tuple(wrong)))
         rest = replace(self, reference=shuffled[len(held_out) :], max_items_each=None)
         for entry in rest._score(lots).submissions:
             facts[entry.contributor] = round(float(np.mean(entry.accepted)), 3)
@@ -124,7 +126,7 @@ class LocalCampaign:
             return facts | {"advice": "add items, above all to the smallest classes, or try another --encoder"}
         return facts | {"advice": "large enough"}
 
-    def _score(self, submissions: Sequence[Submission]) -> CampaignScore:
+    def _score(self, submissions: Sequence[RevealedSubmission]) -> CampaignScore:
         rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "max_items_each": self.max_items_each}
         with using():
             return score_campaign(self.reference, submissions, self.schema, seed=0, languages=self.languages, **rules)

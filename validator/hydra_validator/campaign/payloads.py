@@ -32,7 +32,7 @@ from hydra_validator.campaign import sandboxed
 from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.files import read_file
 from hydra_validator.committee.retention import keep
-from hydra_validator.committee.workers import BASE_BYTES, Turns, Workers
+from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue, Workers
 
 UNAVAILABLE = "payload-unavailable"
 MALFORMED = "payload-malformed"
@@ -40,7 +40,7 @@ TOO_LARGE = "payload-too-large"
 ROOT_DIFFERS = "items-root-differs"
 COUNT_DIFFERS = "item-count-differs"
 TOO_MANY = "too-many-items"
-LICENCE = "licence-not-accepted"
+LICENSE = "license-not-accepted"
 CONSENT = "consent-differs"
 
 DECODING_SECONDS = 120.0  # the largest payload takes a few
@@ -59,13 +59,13 @@ class Reveal:
     items_root: bytes
     item_count: int
     cid: str
-    licence_hash: bytes
+    license_hash: bytes
     consent_hash: bytes
     standing: Standing = Standing.STRANGER
 
     @classmethod
     def of(cls, event: Revealed, standing: Standing) -> Self:
-        values = (event.items_root, event.item_count, event.cid, event.licence_hash, event.consent_hash)
+        values = (event.items_root, event.item_count, event.cid, event.license_hash, event.consent_hash)
         return cls(event.submission_id, event.contributor.lower(), *values, standing)
 
     def rejected(self, fault: str) -> StoredSubmission:
@@ -107,12 +107,12 @@ class Payloads:
         self.unchecked = Counter[Reveal]()
         self._workers = workers
         self._grant = grant
-        self._decoding = Turns(_TURN_SECONDS)
+        self._decoding = TimeSliceQueue(_TURN_SECONDS)
         self._host = host
         self._keys = keys
         self._job_id = job_id
         self._policy = policy
-        self._licences = {hashlib.sha256(text.encode()).digest() for text in policy.licences}
+        self._licenses = {hashlib.sha256(text.encode()).digest() for text in policy.licenses}
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._blocks: dict[Reveal, list[Cid]] = {}
@@ -199,8 +199,8 @@ class Payloads:
         policy = self._policy
         if reveal.item_count > policy.max_items:
             return TOO_MANY
-        if reveal.licence_hash not in self._licences:
-            return LICENCE
+        if reveal.license_hash not in self._licenses:
+            return LICENSE
         if reveal.consent_hash != hashlib.sha256(policy.consent.encode()).digest():
             return CONSENT
         try:

@@ -25,7 +25,7 @@ from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring.pieces import using
-from hydra_validator.scoring.score import CampaignScore, Submission, check_reference, score_campaign
+from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, check_reference, score_campaign
 
 _TRIAL_ITEMS = 32
 TIME_MARGIN = 10  # a busy machine may take this many times the estimate
@@ -190,7 +190,7 @@ def rehearse(policy: CampaignPolicy) -> float:
         reference = load_reference(ipfs, policy)
     check_reference(reference, policy.item_schema)
     seconds = models.time_item(policy.item_schema.shape[0])
-    _score(policy, models, reference[:_TRIAL_ITEMS], [Submission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+    _score(policy, models, reference[:_TRIAL_ITEMS], [RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])], 0)
     return seconds
 
 
@@ -222,12 +222,12 @@ def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, by
     return Models.load(files, policy.item_schema.modality)
 
 
-def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> Submission:
+def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> RevealedSubmission:
     if stored.fault:
-        return Submission(stored.id, stored.contributor, (), stored.fault, stored.standing)
+        return RevealedSubmission(stored.id, stored.contributor, (), stored.fault, stored.standing)
     packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.item_schema, stored.item_count))
     found = _unpack(policy, packed, stored.item_count, stored.keys)
-    return Submission(stored.id, stored.contributor, found, standing=stored.standing)
+    return RevealedSubmission(stored.id, stored.contributor, found, standing=stored.standing)
 
 
 def _unpack(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> tuple[items.Item, ...]:
@@ -241,7 +241,7 @@ def _score(
     policy: CampaignPolicy,
     models: Models,
     reference: Sequence[items.Item],
-    submissions: Sequence[Submission],
+    submissions: Sequence[RevealedSubmission],
     seed: int,
     *,
     cluster: str = "",

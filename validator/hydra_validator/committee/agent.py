@@ -32,10 +32,10 @@ from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_validator.committee import funds, resources, retention
-from hydra_validator.committee.judge import Inputs, Judge, Opinion, ProposedResult, UnsuitableJobError
+from hydra_validator.committee.judge import Judge, Opinion, ProposedResult, UnsuitableJobError, VoteInputs
 from hydra_validator.committee.policy import Policy, StakeCover, spent_on_appeals, stake_cover
 from hydra_validator.committee.votes import ABSTENTION, SealedBallot, inputs_of, proposal_of, schedule
-from hydra_validator.events import Checked, RoundFinal, Topic, VoteRevealed
+from hydra_validator.events import Checked, RoundFinal, ValidatorTopic, VoteRevealed
 
 RETRY_SECONDS = 0.25
 MAX_RETRY_SECONDS = 15.0
@@ -155,7 +155,7 @@ class JobAgent:
         if not tickets or has_answered or self._watch.now >= deadline():
             return
         fee = self._job.validator_fee * tickets // committee.total
-        self._notify_once(Notice("drawn for the committee; fetching and trying the inputs", Topic.DRAWN))
+        self._notify_once(Notice("drawn for the committee; fetching and trying the inputs", ValidatorTopic.DRAWN))
         try:
             allocation = await self._in_time(partial(self._appraise, fee), drawn.timestamp, deadline)
         except UnsuitableJobError as error:
@@ -163,11 +163,13 @@ class JobAgent:
             if await self._send(self._client.committees, "decline", self._job_id, committee.draw, reason):
                 self._compute_seconds = None
                 await asyncio.to_thread(retention.release, self._services, self._job_id)
-            self._notify(Notice(f"declined: {error}", Topic.DECLINED))
+            self._notify(Notice(f"declined: {error}", ValidatorTopic.DECLINED))
             return
         if await self._send(self._client.committees, "accept", self._job_id, committee.draw):
             show = self._client.currency.format
-            self._notify(Notice(f"accepted for a fee of {show(fee)}; allocated {show(allocation)}", Topic.ACCEPTED))
+            self._notify(
+                Notice(f"accepted for a fee of {show(fee)}; allocated {show(allocation)}", ValidatorTopic.ACCEPTED)
+            )
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
@@ -271,7 +273,8 @@ class JobAgent:
         gas = _GAS + _GAS_PER_REPORT_BYTE * len(holdings)
         if await self._send(self._client.voting, "report", opened.vote_id, holdings, gas=gas):
             self._notify(
-                Notice("reported its inputs" if holdings else "could not check the inputs", Topic.REPORTED), opened
+                Notice("reported its inputs" if holdings else "could not check the inputs", ValidatorTopic.REPORTED),
+                opened,
             )
 
     async def _finish_following(self, opened: events.VoteOpened) -> None:
@@ -318,15 +321,15 @@ class JobAgent:
                 ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
             except UnsuitableJobError as error:
                 ballot = ABSTENTION
-                self._notify(Notice(f"abstaining, which forfeits the fee: {error}", Topic.ABSTAINED), opened)
+                self._notify(Notice(f"abstaining, which forfeits the fee: {error}", ValidatorTopic.ABSTAINED), opened)
             sealed = SealedBallot(ballot, SecretStore.new_salt())
             # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
             # once, so after a crash it could not reveal without this salt.
             await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
-            self._notify(Notice("committed", Topic.COMMITTED), opened)
+            self._notify(Notice("committed", ValidatorTopic.COMMITTED), opened)
 
-    async def _ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         """Return the honest ballot."""
         return await self._judge.ballot(inputs, contested)
 
@@ -334,7 +337,7 @@ class JobAgent:
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
             self._notify_once(
-                Notice("cannot reveal: the ballot is not in this data directory", Topic.BALLOT_LOST), opened
+                Notice("cannot reveal: the ballot is not in this data directory", ValidatorTopic.BALLOT_LOST), opened
             )
             return
         result = sealed.ballot.result
@@ -390,7 +393,7 @@ class JobAgent:
         if not self._policy.affords_appeal(self._checks[proposed.vote_id], fee, stake, spent):
             remedy = f"raise --appeal-budget, or run: hydra-validator verify {self._job_id} --appeal"
             cost = self._client.currency.format(fee, "up")
-            self._notify_once(Notice(f"an appeal costs {cost}; {remedy}", Topic.APPEAL_SKIPPED), proposed)
+            self._notify_once(Notice(f"an appeal costs {cost}; {remedy}", ValidatorTopic.APPEAL_SKIPPED), proposed)
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
@@ -463,7 +466,7 @@ class JobAgent:
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
                 _log.debug("job %d failed", self._job_id, exc_info=True)
-                self._notify(Notice(f"retrying after {type(error).__name__}: {error}", Topic.RETRYING))
+                self._notify(Notice(f"retrying after {type(error).__name__}: {error}", ValidatorTopic.RETRYING))
             await asyncio.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
@@ -514,12 +517,12 @@ class JobAgent:
         for event in self._find(events.RoundSettled):
             self._notify_once(RoundFinal("settled", last=event.result.last), event)
         for failed in self._find(events.RoundFailed):
-            self._notify_once(Notice("ended without a result", Topic.ROUND_FAILED), failed)
+            self._notify_once(Notice("ended without a result", ValidatorTopic.ROUND_FAILED), failed)
         for slashed in self._find(events.Slashed, role=Role.VALIDATOR, operator=self._me):
             self._notify_once(
                 Notice(
                     f"lost {self._client.currency.format(slashed.amount)} of stake for backing a false result",
-                    Topic.SLASHED,
+                    ValidatorTopic.SLASHED,
                 )
             )
 

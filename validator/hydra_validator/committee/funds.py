@@ -22,7 +22,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_validator.committee import resources
 from hydra_validator.committee.judge import Services
-from hydra_validator.events import StakeReady, Topic
+from hydra_validator.events import StakeReady, ValidatorTopic
 
 RETRY_SECONDS = 10
 MAX_RETRY_SECONDS = 3600
@@ -47,7 +47,7 @@ def top_up(services: Services, target: int) -> None:
     except resources.MachineTooSmallError as error:
         if missing:
             raise
-        services.report(Notice(str(error), Topic.MACHINE_TOO_SMALL))  # stopping would abandon accepted jobs
+        services.report(Notice(str(error), ValidatorTopic.MACHINE_TOO_SMALL))  # stopping would abandon accepted jobs
 
     text = f"total stake: {client.currency.format(total)}"
     if missing:
@@ -83,7 +83,7 @@ async def maintain_weights(services: Services) -> None:
             await watch.call(_limit_weights, watch.client)
             pause = RETRY_SECONDS
         except HydraError as error:
-            services.report(Notice(f"retrying in {pause} s after {error}", Topic.RETRYING))
+            services.report(Notice(f"retrying in {pause} s after {error}", ValidatorTopic.RETRYING))
             due_at = watch.now + pause
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 
@@ -99,7 +99,7 @@ def _renew(services: Services) -> float:
         has_lapsed = account.warned and client.address not in validator_weights(client.history)
         client.send(client.stakes.call("renew", gas=_WEIGHT_GAS))
         text = "had lapsed, and matures anew" if has_lapsed else "is renewed"
-        services.report(Notice(f"this validator's weight {text}", Topic.RENEWED))
+        services.report(Notice(f"this validator's weight {text}", ValidatorTopic.RENEWED))
     return math.inf
 
 
@@ -131,7 +131,7 @@ def _mature(services: Services) -> float:
         return matures_at
     if matures_at:
         client.stakes.mature(client.address)
-        services.report(Notice("all of this validator's stake now counts", Topic.MATURED))
+        services.report(Notice("all of this validator's stake now counts", ValidatorTopic.MATURED))
     return math.inf
 
 

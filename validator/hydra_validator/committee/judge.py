@@ -48,7 +48,7 @@ class Opinion(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Inputs:
+class VoteInputs:
     """The availability reports of a vote, which determine the inputs of its result.
 
     Attributes:
@@ -76,7 +76,7 @@ class Inputs:
 class ProposedResult:
     """A winning result, its inputs, and the lowercase address of its challenger, if any."""
 
-    inputs: Inputs
+    inputs: VoteInputs
     result: Result
     challenger: str = ""
 
@@ -154,7 +154,7 @@ class Judge(ABC):
         """
 
     @abstractmethod
-    async def ballot(self, inputs: Inputs, contested: ProposedResult | None) -> Ballot:
+    async def ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         """Fetch the included inputs, compute the result from them alone, and store its evidence document.
 
         For equal included inputs, every validator and every vote of the round yields an identical result.

@@ -24,7 +24,7 @@ from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
 from hydra_node.system import filesystem
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
-from hydra_validator.events import ModelKept, Topic
+from hydra_validator.events import ModelKept, ValidatorTopic
 
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
@@ -105,7 +105,7 @@ async def fetch_results(services: Services) -> None:
                     await _fetch_result(services, job_id)
             except (HydraError, OSError) as error:
                 retry_at[job_id] = watch.now + RETRY_SECONDS
-                services.report_job(job_id, Notice(str(error), Topic.RESULT_NOT_KEPT))
+                services.report_job(job_id, Notice(str(error), ValidatorTopic.RESULT_NOT_KEPT))
 
 
 async def _fetch_result(services: Services, job_id: int) -> None:
@@ -134,7 +134,9 @@ async def delete_expired(services: Services) -> None:
             try:
                 await asyncio.to_thread(_delete_expired, services)
             except (HydraError, OSError) as error:
-                services.report(Notice(f"cannot delete expired data; retrying tomorrow: {error}", Topic.CLEANUP_FAILED))
+                services.report(
+                    Notice(f"cannot delete expired data; retrying tomorrow: {error}", ValidatorTopic.CLEANUP_FAILED)
+                )
 
 
 def _delete_expired(services: Services) -> None:

@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.structs import Ballot, Result, Vote
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_validator.committee.judge import Inputs, ProposedResult
+from hydra_validator.committee.judge import ProposedResult, VoteInputs
 
 ABSTENTION = Ballot(Result(bytes(32), 0, last=False, penalties=[], evidence_cid=""), 0, fault=False)
 
@@ -46,13 +46,15 @@ def schedule(history: EventStore, opened: events.VoteOpened) -> Vote:
     return vote
 
 
-def inputs_of(history: EventStore, vote_id: int) -> Inputs:
+def inputs_of(history: EventStore, vote_id: int) -> VoteInputs:
     """Return the reports of a vote so far."""
     (vote,) = history.find(events.VoteOpened, vote_id=vote_id)
     (opened,) = history.find(events.RoundOpened, job_id=vote.job_id, round=vote.round)
     reports = ((event.weight, event.holdings) for event in history.find(events.Reported, vote_id=vote_id))
     terms = vote.vote
-    return Inputs(opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), by_jury=terms.attempt > 0)
+    return VoteInputs(
+        opened, vote_id, terms.quorum, tuple(each for each in reports if each[1]), by_jury=terms.attempt > 0
+    )
 
 
 def proposal_of(history: EventStore, event: events.ResultProposed | events.RoundSettled) -> ProposedResult:

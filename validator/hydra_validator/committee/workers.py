@@ -24,7 +24,7 @@ _REMEMBERED_FAILURES = 10_000
 T = TypeVar("T")
 
 
-class Turns:
+class TimeSliceQueue:
     """A queue in which work starts when the previous work has ended, or has had its turn of `seconds`."""
 
     def __init__(self, seconds: float) -> None:
@@ -60,7 +60,7 @@ class Workers:
         self.memory = int(MEMORY_SHARE * psutil.virtual_memory().total)
         self._reserved = self._paid_waiting = 0
         self._released = asyncio.Event()
-        self._trials = Turns(TURN_SECONDS)
+        self._trials = TimeSliceQueue(TURN_SECONDS)
         self._failures: LRUCache[str, _Failure] = LRUCache(_REMEMBERED_FAILURES)
 
     def limits(self, seconds: float, memory: int | None = None) -> CallLimits:

@@ -126,7 +126,7 @@ class Affinity:
 
 
 @dataclass(frozen=True, slots=True)
-class Topic:
+class TopicBoundary:
     """How far a campaign's topic reaches beyond its reference.
 
     Attributes:

@@ -41,7 +41,7 @@ class LabelVerdict(IntEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Opinion:
+class LabelAssessment:
     """What a classifier makes of the labels of `n` items.
 
     Attributes:
@@ -62,9 +62,9 @@ class Opinion:
         best_other = np.where(one_hot, -np.inf, scores).max(axis=1)
         return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
 
-    def take(self, which: Mask) -> "Opinion":
+    def take(self, which: Mask) -> "LabelAssessment":
         """Return the opinion on some of the items."""
-        return Opinion(self.rank[which], self.doubt[which], self.confidence[which])
+        return LabelAssessment(self.rank[which], self.doubt[which], self.confidence[which])
 
     @classmethod
     def join(cls, parts: list[Self]) -> Self:
@@ -83,7 +83,7 @@ class LabelChecker:
     known: Rows
     width: float
     precision: Values
-    usual: Opinion
+    usual: LabelAssessment
 
     @classmethod
     def fit(cls, reference: Rows) -> Self:
@@ -93,9 +93,9 @@ class LabelChecker:
         precision = invert(_kernel(known.features, known.features, width) + _REFERENCE_NOISE * np.eye(len(known)))
         one_hot = known.labels[:, None] == np.unique(known.labels)
         scores = one_hot - _left_out_errors(precision, one_hot.astype(np.float64))
-        return cls(known, width, precision, Opinion.of(scores, one_hot))
+        return cls(known, width, precision, LabelAssessment.of(scores, one_hot))
 
-    def consult(self, rows: Rows) -> tuple[Opinion, Opinion]:
+    def consult(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
         """Return the opinion of the reference alone, and that of the reference together with the other `rows`."""
         alone, together = [], []
         for part in _parts(rows):
@@ -104,12 +104,12 @@ class LabelChecker:
             similarity = _kernel(part.features, self.known.features, self.width)
             weights = multiply(similarity, self.precision)
             scores = multiply(weights, self.known.labels[:, None] == classes)
-            alone.append(Opinion.of(scores, one_hot))
+            alone.append(LabelAssessment.of(scores, one_hot))
 
             covariance = _kernel(part.features, part.features, self.width) - multiply(weights, similarity.T)
             precision = invert(covariance + _SUBMISSION_NOISE * np.eye(len(part)))
-            together.append(Opinion.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))
-        return Opinion.join(alone), Opinion.join(together)
+            together.append(LabelAssessment.of(one_hot - _left_out_errors(precision, one_hot - scores), one_hot))
+        return LabelAssessment.join(alone), LabelAssessment.join(together)
 
     def judge(self, rows: Rows, *, is_invited: bool) -> tuple[Integers, bool]:
         """Judge the labels of one submission. Thin labels have a say, but are left to `thin_labels`.
@@ -134,7 +134,7 @@ class LabelChecker:
             verdicts[(judged | is_invited) & (together.rank > 0)] = LabelVerdict.REJECTED
         return verdicts, is_distrusted
 
-    def _verdicts(self, labels: Integers, alone: Opinion, together: Opinion) -> Integers:
+    def _verdicts(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Integers:
         verdicts = np.full(len(labels), LabelVerdict.PLAUSIBLE)
         is_telling = self._rates(self.usual.rank >= self._shortlist, labels) < _IMPLAUSIBLE
         verdicts[is_telling & (together.rank >= self._shortlist)] = LabelVerdict.IMPLAUSIBLE
@@ -158,7 +158,7 @@ class LabelChecker:
         """How many of the best classes count as supported."""
         return math.isqrt(len(np.unique(self.known.labels)))
 
-    def _contradicted(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
+    def _contradicted(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
         sure = percentile(self.usual.confidence, _SURE_PERCENTILE)
         flagged = (alone.confidence >= sure) & (alone.rank > 0)
         usual_flags = (self.usual.confidence >= sure) & (self.usual.rank > 0)
@@ -166,7 +166,7 @@ class LabelChecker:
         junk = select_junk(alone.doubt + together.doubt, flagged, self._rates(usual_flags, labels), junk_rate)
         return junk & (flagged | (together.rank > 0))
 
-    def _unsupported(self, labels: Integers, alone: Opinion, together: Opinion) -> Mask:
+    def _unsupported(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Mask:
         """Judge apart the items on which the reference is unsure: they are harder, and junk gathers among them."""
         classes = len(np.unique(self.known.labels))
         shortlist = self._shortlist

@@ -31,14 +31,14 @@ REASONS = (
 )
 
 
-class Verdict(NamedTuple):
+class SubmissionRuling(NamedTuple):
     """Why the items that passed every check are rejected nonetheless, or "", and the share of pay that is kept."""
 
     reason: str
     retained: float
 
 
-def judge_submission(counts: Counter[str], checked: Counter[str]) -> Verdict:
+def judge_submission(counts: Counter[str], checked: Counter[str]) -> SubmissionRuling:
     """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
 
     Args:
@@ -52,9 +52,9 @@ def judge_submission(counts: Counter[str], checked: Counter[str]) -> Verdict:
         rejected = sample.total() - passed
         # Wrong labels are told apart well. Of other junk, what passes beside so much of it is junk too.
         if rejected > 2 * passed or not retained(passed, rejected - sample[LABEL_MISMATCH]):
-            return Verdict(POOR_SUBMISSION, 0.0)
+            return SubmissionRuling(POOR_SUBMISSION, 0.0)
         kept = min(kept, retained(passed, rejected))
-    return Verdict(TOO_FEW if counts.total() < MIN_ITEMS else "", kept)
+    return SubmissionRuling(TOO_FEW if counts.total() < MIN_ITEMS else "", kept)
 
 
 def retained(accepted: int, rejected: int) -> float:

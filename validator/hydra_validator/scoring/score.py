@@ -37,7 +37,7 @@ class InvalidReferenceError(HydraError):
 
 
 @dataclass(frozen=True, slots=True)
-class Submission:
+class RevealedSubmission:
     """One revealed submission as its validator holds it. `fault` says why there is nothing to score."""
 
     submission_id: int
@@ -102,7 +102,7 @@ def seed_of(round_seed: bytes, job_id: int) -> int:
 
 def score_campaign(
     reference: Sequence[Item],
-    submissions: Sequence[Submission],
+    submissions: Sequence[RevealedSubmission],
     schema: ItemSchema,
     *,
     seed: int,
@@ -174,7 +174,7 @@ def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
             raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
 
 
-def _score_submission(scorer: Scorer, entry: Submission, faults: Sequence[str], rows: Rows) -> SubmissionScore:
+def _score_submission(scorer: Scorer, entry: RevealedSubmission, faults: Sequence[str], rows: Rows) -> SubmissionScore:
     """Score the items without `faults`, which `rows` encodes, and put their verdicts in the submission's order."""
     reasons = np.array(faults, dtype=object)
     buckets = np.zeros(len(faults), dtype=np.int64)
@@ -198,7 +198,7 @@ def _score_submission(scorer: Scorer, entry: Submission, faults: Sequence[str], 
     )
 
 
-def _unscored(entry: Submission) -> SubmissionScore:
+def _unscored(entry: RevealedSubmission) -> SubmissionScore:
     return SubmissionScore(
         entry.submission_id, entry.contributor, (), (), entry.fault or EMPTY, standing=entry.standing
     )

@@ -18,7 +18,7 @@ from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
 from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_validator.scoring import coherence, rule
-from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, Topic
+from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
 from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
@@ -37,7 +37,7 @@ _UNRELIABLE = 1 / 6  # the share of wrong labels beyond which those that cannot 
 _SAMPLE = 1024  # reference items that a `Signal` sees
 
 
-class Scored(NamedTuple):
+class ScoredItems(NamedTuple):
     """For each of `n` items: its bucket (0 if rejected), its reason ("" if accepted), and what led to them."""
 
     buckets: Integers
@@ -58,7 +58,7 @@ class Scorer:
     seen: set[bytes]
     duplicates: DuplicateIndex
     detector: AnomalyDetector
-    topic: Topic | TableTopic
+    topic: TopicBoundary | TableTopic
     signals: list[tuple[str, Signal]]
     labels: LabelChecker | None
     need: Need
@@ -67,13 +67,15 @@ class Scorer:
     def fit(cls, items: Sequence[Item], encoder: Encoder, abstention: Abstention, seed: int) -> Self:
         """Fit on the distinct `items` of a reference set, in random order. The `seed` is unknown to contributors."""
         reference = Rows.join(map_pieces(encoder.encode, items))
-        topic: Topic | TableTopic
+        topic: TopicBoundary | TableTopic
         if isinstance(encoder, TableEncoder):
             numbers = len(encoder.center)
             topic = TableTopic.fit(reference.features[:, :numbers])
         else:
             numbers = reference.appearance.shape[1]
-            topic = Topic.fit(reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None)
+            topic = TopicBoundary.fit(
+                reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None
+            )
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
         covered_classes = encoder.schema.classes - len(abstention.thin_classes)
         return cls(
@@ -90,7 +92,7 @@ class Scorer:
             need=Need.fit(reference, encoder.schema.classes),
         )
 
-    def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> Scored:
+    def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
         """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
         rows = _in_context(rows, items, self.abstention)
         foreign = np.isin(rows.language, self.abstention.languages[1:])
@@ -138,7 +140,7 @@ class Scorer:
         need = self.need.measure(rows) if is_invited else np.zeros(len(rows))
         buckets = rule.buckets(need, novelty, verdict.retained)
         buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
-        return Scored(np.where(accepted, buckets, 0), reasons, unchecked & accepted, anomaly, novelty)
+        return ScoredItems(np.where(accepted, buckets, 0), reasons, unchecked & accepted, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""

@@ -38,7 +38,7 @@ from hydra_node.allreduce.core.messages import (
     Status,
     shorten_ids,
 )
-from hydra_node.allreduce.core.record import Ranges, Record, StepRecord, View, ViewRecord, count_samples
+from hydra_node.allreduce.core.record import MembershipView, Ranges, Record, StepRecord, ViewRecord, count_samples
 from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.allreduce.reduction import Reduction
@@ -193,7 +193,7 @@ class Proposer:
     def __init__(self, slot: Slot) -> None:
         self.slot = slot
         self.context: Context = slot.context
-        self.view: View = slot.view
+        self.view: MembershipView = slot.view
         self.rank = self.view.members.index(self.context.me)
         self.proposal: Proposal | None = None
         self.wake_at = math.inf
@@ -376,7 +376,7 @@ class Proposer:
         if self._plan_requested or context.ranges_of(log.step) is not None:
             return False
         vector_seconds = context.result_bytes(log) / HOME_LINK_SPEED
-        # The measured pace can only shorten a pause, because peers can inflate it by delaying their acknowledgements.
+        # The measured pace can only shorten a pause, because peers can inflate it by delaying their acknowledgments.
         if context.pace:
             vector_seconds = min(vector_seconds, context.options.straggler_factor * context.pace)
         return context.flow_control.should_pause(after_last_step.height, vector_seconds, now)
@@ -421,7 +421,7 @@ class Proposer:
             view=view.number,
             attempt=proposal.attempt,
             step=self.slot.log.step,
-            next=View(view.number + 1, members, incarnations),
+            next=MembershipView(view.number + 1, members, incarnations),
             removed=removed,
             previous_digest=self.slot.log.head,
         )
@@ -650,7 +650,7 @@ def _objection(context: Context, plan: Plan, receipt: ShardReceipt, state: bytes
     return "" if receipt.size == size else "vector size mismatch"
 
 
-def _arrived(current: Reduction, view: View) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
+def _arrived(current: Reduction, view: MembershipView) -> tuple[dict[str, ShardReceipt], dict[str, str]]:
     """Return a signed receipt per fully delivered contribution in view order, and the rejection reasons."""
     tables = {owner: {held.peer: held for held in current.reports[owner].received} for owner in current.plan.owners}
     arrived: dict[str, ShardReceipt] = {}

@@ -20,7 +20,15 @@ from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.events import RequestContribution, Sum
 from hydra_node.allreduce.core.log import Entry, Log
-from hydra_node.allreduce.core.record import Range, Ranges, Record, StepRecord, View, ViewRecord, validly_signed
+from hydra_node.allreduce.core.record import (
+    MembershipView,
+    Range,
+    Ranges,
+    Record,
+    StepRecord,
+    ViewRecord,
+    validly_signed,
+)
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.reduction import ReduceSpec, Reduction, SignedSum, sum_message, unsigned_shards
 from hydra_node.allreduce.tensor import bounds, vectors
@@ -597,7 +605,7 @@ def _may_vote(context: Context, log: Log, record: Record) -> bool:
     )
 
 
-def _may_vote_for_view(context: Context, view: View, record: ViewRecord) -> bool:
+def _may_vote_for_view(context: Context, view: MembershipView, record: ViewRecord) -> bool:
     """Return whether a successor of `view` agrees with this member's options and ban list."""
     banned = [peer for peer, reason in record.removed.items() if reason == Removal.BANNED]
     return (

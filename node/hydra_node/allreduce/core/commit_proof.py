@@ -4,7 +4,7 @@ import msgspec
 
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.policy import MembershipPolicy
-from hydra_node.allreduce.core.record import GENESIS_VIEW, Record, View, ViewRecord
+from hydra_node.allreduce.core.record import GENESIS_VIEW, MembershipView, Record, ViewRecord
 from hydra_node.allreduce.core.record import digest as record_digest
 from hydra_node.allreduce.errors import InvalidCommitProofError
 
@@ -34,7 +34,9 @@ def founding_ballot(record: ViewRecord) -> bytes:
     return ballot(record.swarm, record.view, record.height, record.attempt, record_digest(record))
 
 
-def check(proof: CommitProof, record: Record, view: View, keys: SigningKeys, policy: MembershipPolicy) -> None:
+def check(
+    proof: CommitProof, record: Record, view: MembershipView, keys: SigningKeys, policy: MembershipPolicy
+) -> None:
     """Raise InvalidCommitProofError unless a majority of `view` signed `record`.
 
     The `policy` may make two exceptions: that all members sign the genesis, and that only the founder signs a takeover.

@@ -12,7 +12,14 @@ from hydra_node.allreduce.core import record as records
 from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import SigningKeys
 from hydra_node.allreduce.core.policy import MembershipPolicy
-from hydra_node.allreduce.core.record import EPOCH_VIEWS, TAKEOVER_ATTEMPT, Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import (
+    EPOCH_VIEWS,
+    TAKEOVER_ATTEMPT,
+    MembershipView,
+    Record,
+    StepRecord,
+    ViewRecord,
+)
 from hydra_node.allreduce.errors import InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import from_bytes, vector_digest
 
@@ -79,7 +86,7 @@ class Log:
         records.check_well_formed(record)
         if not is_genesis(record, swarm, policy):
             raise InvalidRecordError("the first log entry is not a genesis record of this swarm")
-        self.view: View = record.next
+        self.view: MembershipView = record.next
         self._check_proof(first)
         self.height = 1
         self.step = record.step
@@ -122,7 +129,7 @@ class Log:
         if (record.members, record.incarnations) != (self.view.members, self.view.incarnations):
             raise InvalidRecordError(f"members of step {record.step} do not match view {self.view.number}")
 
-    def _check_next(self, view: View) -> None:
+    def _check_next(self, view: MembershipView) -> None:
         """Raise InvalidRecordError unless `view` succeeds the current view, or starts an epoch with its founder."""
         if self._policy.allows_takeover() and view.epoch > self.view.epoch:
             if view.number != view.epoch * EPOCH_VIEWS or len(view.members) != 1:
@@ -138,7 +145,7 @@ class Log:
             view=self.view.number,
             attempt=TAKEOVER_ATTEMPT,
             step=self.step,
-            next=View(epoch * EPOCH_VIEWS, (founder,), (incarnation,)),
+            next=MembershipView(epoch * EPOCH_VIEWS, (founder,), (incarnation,)),
             removed={peer: TAKEN_OVER for peer in self.view.members if peer != founder},
             previous_digest=self.head,
         )

@@ -14,7 +14,16 @@ import numpy as np
 from msgspec.structs import replace
 
 from hydra_node.allreduce.core.log import Entry
-from hydra_node.allreduce.core.record import Commitment, Count, Ranges, Record, ShortBytes, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import (
+    Commitment,
+    Count,
+    MembershipView,
+    Ranges,
+    Record,
+    ShortBytes,
+    StepRecord,
+    ViewRecord,
+)
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import (
@@ -452,7 +461,7 @@ _LITERAL = "="
 """Prefix of a peer ID that is not in the view."""
 
 
-def shorten_ids(message: Broadcast, view: View) -> Broadcast:
+def shorten_ids(message: Broadcast, view: MembershipView) -> Broadcast:
     """Replace the peer IDs in a proposer's broadcast, of which they would be more than half, with aliases.
 
     A member's alias is its index in the view, which sender and receiver share because these messages are fenced.
@@ -461,7 +470,7 @@ def shorten_ids(message: Broadcast, view: View) -> Broadcast:
     return _rename(message, lambda peer: aliases.get(peer, _LITERAL + peer))
 
 
-def expand_ids(message: Broadcast, view: View) -> Broadcast:
+def expand_ids(message: Broadcast, view: MembershipView) -> Broadcast:
     """Invert `shorten_ids`. The result is as untrusted as the message."""
     peers = {str(index): peer for index, peer in enumerate(view.members)}
     return _rename(message, lambda alias: peers.get(alias, alias.removeprefix(_LITERAL)))

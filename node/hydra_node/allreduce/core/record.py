@@ -34,7 +34,7 @@ _BASE_BYTES = 8192  # records are bounded, so that a leader cannot make segments
 _MEMBER_BYTES = 704
 
 
-class View(msgspec.Struct, frozen=True, array_like=True):
+class MembershipView(msgspec.Struct, frozen=True, array_like=True):
     """Ordered voting `members`; the first is the leader.
 
     `incarnations` distinguishes restarts of a peer, because a restarted process has lost its votes.
@@ -142,7 +142,7 @@ class ViewRecord(msgspec.Struct, frozen=True, tag="view", kw_only=True):
     view: int
     attempt: int
     step: int
-    next: View
+    next: MembershipView
     removed: dict[str, str]
     previous_digest: bytes
 
@@ -197,13 +197,13 @@ def genesis(
         view=GENESIS_VIEW,
         attempt=attempt,
         step=step,
-        next=View(1, members, incarnations),
+        next=MembershipView(1, members, incarnations),
         removed={},
         previous_digest=NO_DIGEST,
     )
 
 
-def _check_view(view: View) -> None:
+def _check_view(view: MembershipView) -> None:
     if not view.members or len(set(view.members)) != len(view.members) or len(view.incarnations) != len(view.members):
         raise InvalidRecordError("a view must list at least one member, each once and with its incarnation")
 
@@ -215,7 +215,7 @@ def are_valid_owners(owners: Sequence[str], shares: Sequence[int], members: Coll
 
 
 def _check_step(record: StepRecord) -> None:
-    _check_view(View(record.view, record.members, record.incarnations))
+    _check_view(MembershipView(record.view, record.members, record.incarnations))
     count = len(record.contributors)
     columns = (record.samples, record.clip_factors, record.contribution_digests, record.contribution_signatures)
     if any(len(column) != count for column in columns) or len(set(record.contributors) & set(record.members)) < count:

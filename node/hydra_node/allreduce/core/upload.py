@@ -1,4 +1,4 @@
-"""Delivery of this member's shards: acknowledgements, retransmission timers and the measured upload time."""
+"""Delivery of this member's shards: acknowledgments, retransmission timers and the measured upload time."""
 
 import statistics
 from collections.abc import Iterator
@@ -62,7 +62,7 @@ class Upload:
         """Return the seconds that the first attempt's shards took to be acknowledged, and their number of elements.
 
         The transfers share the uplink, so the duration of each gives an estimate for all. The lower median is used,
-        because an owner could delay its acknowledgements to make others look slow. An unacknowledged transfer gives
+        because an owner could delay its acknowledgments to make others look slow. An unacknowledged transfer gives
         only a lower bound, which does not reduce the `previous` result.
         """
         first = min((transfer.started for _, transfer in self._all()), default=now)

@@ -3,7 +3,7 @@
 from collections.abc import Collection
 
 from hydra_node.allreduce.core.context import Context
-from hydra_node.allreduce.core.record import View
+from hydra_node.allreduce.core.record import MembershipView
 
 MAX_MISSED_HEARTBEATS = 3
 """A member is suspected after this multiple of its usual gap between messages."""
@@ -43,7 +43,7 @@ class FailureDetector:
         self._gaps[peer] = max(gap, GAP_DECAY * self._gaps.get(peer, 0.0))
         self._last_seen[peer] = now
 
-    def enter(self, view: View, now: float) -> None:
+    def enter(self, view: MembershipView, now: float) -> None:
         """Track the members of `view`. New incarnations start out alive, with no history."""
         incarnations = dict(zip(view.members, view.incarnations, strict=True))
         known = {peer for peer, incarnation in incarnations.items() if incarnation == self._incarnations.get(peer)}
@@ -69,7 +69,7 @@ class FailureDetector:
     def is_watched(self, peer: str) -> bool:
         return peer not in self._unwatched
 
-    def check_timeouts(self, view: View, now: float) -> bool:
+    def check_timeouts(self, view: MembershipView, now: float) -> bool:
         """Mark timed-out members as down and return whether there are new ones."""
         if now < self.wake_at:
             return False
@@ -87,7 +87,7 @@ class FailureDetector:
         # With long steps, a false suspicion wastes more work than a late one.
         return self._last_seen.setdefault(peer, now) + max(timeout, min(options.grace, 2 * options.failure_timeout))
 
-    def observe_incarnation(self, view: View, peer: str, incarnation: int) -> None:
+    def observe_incarnation(self, view: MembershipView, peer: str, incarnation: int) -> None:
         """Mark a member as alive, or as down if a newer incarnation has replaced the one in the view."""
         known = view.incarnation(peer)
         if known is None:

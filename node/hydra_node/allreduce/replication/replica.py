@@ -254,7 +254,7 @@ class Replica:
             self._contributed_at = now
 
     def measure_upload(self, now: float) -> None:
-        """Update this member's upload time and `Context.pace` from the acknowledgements of its contribution."""
+        """Update this member's upload time and `Context.pace` from the acknowledgments of its contribution."""
         context = self.context
         signed = context.contribution
         if signed is None:

@@ -26,7 +26,7 @@ from hydra_node.allreduce.core.events import MemberRole, ResultPosition, Sum
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import MembershipPolicy
-from hydra_node.allreduce.core.record import View
+from hydra_node.allreduce.core.record import MembershipView
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
 from hydra_node.allreduce.member import Member
@@ -240,7 +240,7 @@ class Collective:
         return self._role
 
     @property
-    def view(self) -> View | None:
+    def view(self) -> MembershipView | None:
         """The current view, or None before bootstrap."""
         return None if self._member.log is None else self._member.log.view
 

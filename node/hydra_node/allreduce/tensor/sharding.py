@@ -23,7 +23,7 @@ PENALTY_DECAY = 0.9
 
 
 @dataclass(frozen=True, slots=True)
-class Assignment:
+class ShardAssignment:
     """Shard `owners`, their relative `shares`, and the expected `seconds` of the all-gather (0 if unknown)."""
 
     owners: tuple[str, ...]
@@ -57,7 +57,7 @@ class LinkSpeeds:
         self._reported = {peer: pace for peer, pace in self._reported.items() if peer in members}
         self._observed = {peer: PENALTY_DECAY * pace for peer, pace in self._observed.items() if pace > MIN_PACE}
 
-    def assign(self, candidates: Sequence[str], members: int) -> Assignment:
+    def assign(self, candidates: Sequence[str], members: int) -> ShardAssignment:
         """Choose the owners for a view of `members`, in the order of `candidates`, which must not be empty.
 
         A member owns no shard if it is about three times slower than the median, or if only the others are measured.
@@ -70,7 +70,7 @@ class LinkSpeeds:
         shares = {peer: _share(median / paces[peer]) for peer in candidates if peer in fastest}
         shares = {peer: share for peer, share in shares.items() if share}
         slowest = max(paces[peer] * share for peer, share in shares.items()) / sum(shares.values())
-        return Assignment(tuple(shares), tuple(shares.values()), (members - 1) * slowest if measured else 0.0)
+        return ShardAssignment(tuple(shares), tuple(shares.values()), (members - 1) * slowest if measured else 0.0)
 
 
 def _share(speed: float) -> int:

@@ -236,14 +236,14 @@ class SubmissionRegistry(Contract):
         items_root: bytes,
         item_count: int,
         cid: str,
-        licence_hash: bytes,
+        license_hash: bytes,
         consent_hash: bytes,
         salt: bytes,
         *,
         key: str | None = None,
     ) -> Receipt:
         return self.send(
-            "reveal", submission_id, items_root, item_count, cid, licence_hash, consent_hash, salt, key=key
+            "reveal", submission_id, items_root, item_count, cid, license_hash, consent_hash, salt, key=key
         )
 
     def revoke(self, submission_id: int, *, key: str | None = None) -> Receipt:
@@ -323,8 +323,8 @@ class TrainingRegistry(Contract):
     def release_bond(self, job_id: int, number: int, *, key: str | None = None) -> Receipt:
         return self.send("releaseBond", job_id, number, key=key)
 
-    def restart(self, job_id: int, attempt: structs.Attempt, signatures: bytes, *, key: str | None = None) -> Receipt:
-        return self.send("restart", job_id, attempt, signatures, key=key)
+    def restart(self, job_id: int, launch: structs.Launch, signatures: bytes, *, key: str | None = None) -> Receipt:
+        return self.send("restart", job_id, launch, signatures, key=key)
 
     def terms(self, job_id: int) -> structs.TrainingTerms:
         return self.view("terms", job_id)

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.enums import Kind, Review, Role, State
-from hydra_node.chain.events.base import Event, JobEvent
+from hydra_node.chain.events.base import ContractEvent, JobEvent
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,14 +52,14 @@ class Appealed(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class BallotCommitted(Event):
+class BallotCommitted(ContractEvent):
     vote_id: int
     validator: str
     commitment: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class BallotRevealed(Event):
+class BallotRevealed(ContractEvent):
     vote_id: int
     validator: str
     weight: int
@@ -88,7 +88,7 @@ class CampaignOpened(JobEvent):
 
 @dataclass(frozen=True, slots=True)
 class Certified(JobEvent):
-    attempt: int
+    launch: int
     certificate: structs.Certificate
     signers: int
     link: bytes
@@ -102,7 +102,7 @@ class Claimed(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class Collected(Event):
+class Collected(ContractEvent):
     account: str
     amount: int
 
@@ -178,7 +178,7 @@ class JobUpdated(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class LeaseChanged(Event):
+class LeaseChanged(ContractEvent):
     operator: str
     lease_end: int
     warned: bool
@@ -190,21 +190,21 @@ class PayoutSuspended(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class PeerAnnounced(Event):
+class PeerAnnounced(ContractEvent):
     wallet: str
     host: bytes
     port: int
 
 
 @dataclass(frozen=True, slots=True)
-class PeerBound(Event):
+class PeerBound(ContractEvent):
     wallet: str
     peer_key: bytes
     signature: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Reported(Event):
+class Reported(ContractEvent):
     vote_id: int
     validator: str
     weight: int
@@ -215,7 +215,7 @@ class Reported(Event):
 class Restarted(JobEvent):
     number: int
     step: int
-    attempt: structs.Attempt
+    launch: structs.Launch
     link: bytes
 
 
@@ -234,7 +234,7 @@ class Revealed(JobEvent):
     items_root: bytes
     item_count: int
     cid: str
-    licence_hash: bytes
+    license_hash: bytes
     consent_hash: bytes
 
 
@@ -273,7 +273,7 @@ class Slashed(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class Staked(Event):
+class Staked(ContractEvent):
     role: Role
     operator: str
     amount: int
@@ -303,7 +303,7 @@ class TrainingOpened(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class Transfer(Event):
+class Transfer(ContractEvent):
     from_: str
     to: str
     value: int
@@ -317,7 +317,7 @@ class VoteOpened(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
-class VoteRescheduled(Event):
+class VoteRescheduled(ContractEvent):
     vote_id: int
     report_end: int
     commit_end: int
@@ -325,13 +325,13 @@ class VoteRescheduled(Event):
 
 
 @dataclass(frozen=True, slots=True)
-class WeightChanged(Event):
+class WeightChanged(ContractEvent):
     operator: str
     weight: int
 
 
 @dataclass(frozen=True, slots=True)
-class WithdrawRequested(Event):
+class WithdrawRequested(ContractEvent):
     role: Role
     operator: str
     amount: int
@@ -339,7 +339,7 @@ class WithdrawRequested(Event):
 
 
 @dataclass(frozen=True, slots=True)
-class Withdrawn(Event):
+class Withdrawn(ContractEvent):
     role: Role
     operator: str
     amount: int

@@ -41,7 +41,7 @@ class Job:
     form_by: int
     started_at: int
     work_end: int
-    cancelled_at: int
+    canceled_at: int
     ended_at: int
     expiry: int
 
@@ -75,7 +75,7 @@ class Certificate:
 
 
 @dataclass(frozen=True, slots=True)
-class Attempt:
+class Launch:
     roster: list[str]
     expelled: list[str]
     opens_at: int
@@ -162,7 +162,7 @@ class Account:
     allocated: int
     matures_at: int
     ready_at: int
-    thawing: int
+    unbonding: int
     number: int
     lease_end: int
     warned: bool

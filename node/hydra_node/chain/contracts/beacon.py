@@ -15,7 +15,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.contracts import DrandBeacon
 from hydra_node.chain.bindings.events import DrawRequested
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.errors import HydraError
 
 _EVMNET = "04f1e9062b8a81f848fded9c12306733282b2727ecced50032187751166ec8c3"
@@ -32,7 +32,7 @@ class _Answer(msgspec.Struct):
     signature: str
 
 
-def seed_time(client: ChainClient, event: Event) -> int:
+def seed_time(client: ChainClient, event: ContractEvent) -> int:
     """Return the chain time from which the seed that follows an event can be known."""
     beacon = _drand(client)
     if beacon is None:
@@ -40,7 +40,7 @@ def seed_time(client: ChainClient, event: Event) -> int:
     return beacon.genesis() + (beacon.round_after(event.timestamp) - 1) * beacon.period()
 
 
-def seed_after(client: ChainClient, event: Event) -> bytes:
+def seed_after(client: ChainClient, event: ContractEvent) -> bytes:
     """Return 32 bytes that were unknown when `event` occurred, without a transaction. Raises SeedUnavailableError."""
     beacon = _drand(client)
     if beacon is None:

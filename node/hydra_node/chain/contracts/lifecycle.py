@@ -91,7 +91,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
 def end_reason(history: EventStore, job_id: int) -> str:
     """Explain why a job ended."""
     job = job_state(history, job_id)
-    if job.cancelled_at:
+    if job.canceled_at:
         return "its sponsor canceled it"
     if not job.started_at:
         reasons = sorted({repr(event.reason) for event in history.find(Declined, job_id=job_id)})
@@ -143,7 +143,7 @@ def phase_of(projection: Projection, now: int, number: int) -> Phase:
     """Return a job's phase at chain time `now`, given the projection of all events."""
     job = projection.jobs[number]
     if job.ended_at:
-        unsettled = "canceled" if job.cancelled_at else "ended without a result"
+        unsettled = "canceled" if job.canceled_at else "ended without a result"
         return Phase("settled" if job.state == State.SETTLED else unsettled)
     if job.state == State.FORMING:
         return Phase("waiting for validators to accept", job.form_by)
@@ -159,11 +159,11 @@ def _work_phase(projection: Projection, now: int, number: int) -> Phase:
     if job.kind == Kind.CAMPAIGN:
         commit_end = projection.campaigns[number].commit_end
         if now < commit_end:
-            return Phase("canceled; waiting for reveals" if job.cancelled_at else "accepting data", commit_end)
+            return Phase("canceled; waiting for reveals" if job.canceled_at else "accepting data", commit_end)
         return Phase("data is being revealed", job.work_end)
     if not job.has_work:
         return Phase("waiting for trainers")
-    if job.cancelled_at:
+    if job.canceled_at:
         return Phase("canceled; waiting for the last steps", job.work_end)
     return Phase(TRAINING)
 

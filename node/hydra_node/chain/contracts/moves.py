@@ -12,11 +12,11 @@ from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_params
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.wallet.signatures import SIGNATURE_BYTES, recover_signer
 
-Move = Certificate | Attempt
+Move = Certificate | Launch
 
 _REGISTRY = "TrainingRegistry"
 _DIGEST_TYPES = ("uint256", "address", "uint256", "bytes32", "uint8", "bytes32")

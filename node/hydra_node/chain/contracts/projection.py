@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, fields, replace
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
@@ -60,7 +60,7 @@ def projection_of(history: EventStore) -> Projection:
     return history.fold(_PROJECTION)
 
 
-def _project(previous: Projection, new: Sequence[Event]) -> Projection:
+def _project(previous: Projection, new: Sequence[ContractEvent]) -> Projection:
     state = Projection(*(getattr(previous, each.name).copy() for each in fields(Projection)))
     for event in new:
         for apply in (_job, _campaign, _round):
@@ -89,7 +89,7 @@ _PROJECTION = Fold(
 )
 
 
-def _job(state: Projection, event: Event) -> None:
+def _job(state: Projection, event: ContractEvent) -> None:
     match event:
         case events.JobUpdated(job_id=number):
             state.jobs[number] = event.job
@@ -105,7 +105,7 @@ def _schedule(job: Job, terms: CampaignTerms) -> CampaignSummary:
     return CampaignSummary(terms, job.work_end - terms.reveal_seconds, job.work_end)
 
 
-def _campaign(state: Projection, event: Event) -> None:
+def _campaign(state: Projection, event: ContractEvent) -> None:
     match event:
         case events.CampaignOpened():
             state.campaigns[event.job_id] = _schedule(state.jobs[event.job_id], event.terms)
@@ -120,7 +120,7 @@ def _campaign(state: Projection, event: Event) -> None:
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVOKED)
 
 
-def _round(state: Projection, event: Event) -> None:
+def _round(state: Projection, event: ContractEvent) -> None:
     rounds = state.rounds
     match event:
         case events.VoteOpened(job_id=number):

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class ContractEvent:
     """A decoded log, identified across reorgs by (`block_hash`, `log_index`). `timestamp` is chain time in seconds."""
 
     block: int
@@ -21,10 +21,10 @@ class Event:
 
 
 @dataclass(frozen=True, slots=True)
-class JobEvent(Event):
+class JobEvent(ContractEvent):
     """An event that concerns one campaign or training job."""
 
     job_id: int
 
 
-E = TypeVar("E", bound=Event)
+E = TypeVar("E", bound=ContractEvent)

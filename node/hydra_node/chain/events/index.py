@@ -19,7 +19,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from cachetools import LRUCache
 
-from hydra_node.chain.events.base import E, Event
+from hydra_node.chain.events.base import ContractEvent, E
 
 SAVED_STATES = 8
 """The states kept of each fold. A query or a reorg that reaches behind all of them folds from the start."""
@@ -41,7 +41,7 @@ class Fold(Generic[S]):
             for what came `before` one of its events.
     """
 
-    kinds: tuple[type[Event], ...]
+    kinds: tuple[type[ContractEvent], ...]
     initial: S
     advance: Callable[..., S]
 
@@ -51,10 +51,10 @@ class EventIndex:
 
     def __init__(self) -> None:
         self._index_lock = threading.RLock()  # reentrant, because a fold may query
-        self._events: list[Event] = []
+        self._events: list[ContractEvent] = []
         self._final_block = -1
         # By kind and field names. The first query that names a set of fields creates its table.
-        self._tables: dict[type[Event], dict[tuple[str, ...], _Table]] = {}
+        self._tables: dict[type[ContractEvent], dict[tuple[str, ...], _Table]] = {}
         # By query, and then by the offset of the last event that the state includes.
         self._states: dict[Hashable, LRUCache[int, Any]] = {}
 
@@ -64,7 +64,7 @@ class EventIndex:
         with self._index_lock:
             return len(self._events)
 
-    def all(self, first_block: int = 0) -> list[Event]:
+    def all(self, first_block: int = 0) -> list[ContractEvent]:
         """Return all events from a block on. This is for reports, and too slow for a poll."""
         with self._index_lock:
             return self._events[self._offset_of(first_block) :]
@@ -85,21 +85,27 @@ class EventIndex:
             return cast(list[E], [self._events[offset] for offset in offsets])
 
     def latest(
-        self, kind: type[E], /, *, before: Event | None = None, final: bool = False, **values: Hashable
+        self, kind: type[E], /, *, before: ContractEvent | None = None, final: bool = False, **values: Hashable
     ) -> E | None:
         """Return the last event that `find` would, or the last one `before` another event. None if there is none."""
         with self._index_lock:
             offset = _last_below(self._matches(kind, values), self._end(before, final))
             return None if offset < 0 else cast(E, self._events[offset])
 
-    def first_after(self, time: float) -> Event | None:
+    def first_after(self, time: float) -> ContractEvent | None:
         """Return the first event later than a chain time in seconds, if any. As `before`, it selects that time."""
         with self._index_lock:
             offset = bisect_right(self._events, time, key=attrgetter("timestamp"))
             return self._events[offset] if offset < len(self._events) else None
 
     def fold(
-        self, rule: Fold[S], /, *args: Hashable, before: Event | None = None, final: bool = False, **values: Hashable
+        self,
+        rule: Fold[S],
+        /,
+        *args: Hashable,
+        before: ContractEvent | None = None,
+        final: bool = False,
+        **values: Hashable,
     ) -> S:
         """Return the state after the matching events. It is shared with other callers, so do not change it.
 
@@ -132,7 +138,7 @@ class EventIndex:
                 saved[last] = state
             return state
 
-    def replace_from(self, first_block: int, events: Sequence[Event], final_block: int) -> None:
+    def replace_from(self, first_block: int, events: Sequence[ContractEvent], final_block: int) -> None:
         """Replace the events from `first_block` on, and note the last final block. Queries see all of it or none."""
         with self._index_lock:
             start = self._offset_of(first_block)
@@ -159,10 +165,10 @@ class EventIndex:
             for stale in [offset for offset in saved if offset >= length]:
                 del saved[stale]
 
-    def _tables_of(self, kind: type[Event]) -> dict[tuple[str, ...], _Table]:
+    def _tables_of(self, kind: type[ContractEvent]) -> dict[tuple[str, ...], _Table]:
         return self._tables.setdefault(kind, {(): {}})  # the table of no fields lists every event of the kind
 
-    def _matches(self, kind: type[Event], values: Mapping[str, Hashable]) -> Sequence[int]:
+    def _matches(self, kind: type[ContractEvent], values: Mapping[str, Hashable]) -> Sequence[int]:
         names = tuple(sorted(values))
         tables = self._tables_of(kind)
         if names not in tables:
@@ -175,18 +181,18 @@ class EventIndex:
             tables[names] = table
         return tables[names].get(tuple(values[name] for name in names), ())
 
-    def _end(self, before: Event | None, final: bool) -> int:
+    def _end(self, before: ContractEvent | None, final: bool) -> int:
         """Return the offset of the first event that a query must leave out."""
         end = self._offset_of(self._final_block + 1) if final else len(self._events)
         if before is None:
             return end
-        return bisect_left(self._events, before.position(), hi=end, key=Event.position)
+        return bisect_left(self._events, before.position(), hi=end, key=ContractEvent.position)
 
     def _offset_of(self, block: int) -> int:
         return bisect_left(self._events, block, key=attrgetter("block"))
 
 
-def _key(event: Event, names: tuple[str, ...]) -> tuple[Hashable, ...]:
+def _key(event: ContractEvent, names: tuple[str, ...]) -> tuple[Hashable, ...]:
     return tuple(getattr(event, name) for name in names)
 
 

@@ -26,7 +26,7 @@ from hydra_node.chain.abi.artifacts import field_name, load
 from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.bindings import events
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.schema import to_int
@@ -196,11 +196,11 @@ class LogDecoder:
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
         return [LogRecord(log, self.time_of(_to_bytes(log["blockHash"]))) for log in ours]
 
-    def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[Event]:
+    def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[ContractEvent]:
         """Return the deployment's events in `logs`. Raises `HydraError`, `BlockReplacedError`."""
         return list(filter(None, map(self.event, self.records(logs))))
 
-    def event(self, record: LogRecord) -> Event | None:
+    def event(self, record: LogRecord) -> ContractEvent | None:
         """Decode one log, or return None for an event that has no binding. Raises `HydraError`."""
         from web3.exceptions import LogTopicError
 
@@ -217,7 +217,7 @@ class LogDecoder:
                 f"{contract.name} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
             ) from None
-        kind: type[Event] | None = getattr(events, event.abi["name"], None)
+        kind: type[ContractEvent] | None = getattr(events, event.abi["name"], None)
         if kind is None:
             return None
         fields = {field_name(param["name"]): from_abi(param, args[param["name"]]) for param in event.abi["inputs"]}
@@ -257,7 +257,7 @@ class EventLog:
         block = self._rpc.find_block(number)
         return None if block is None else block["hash"].to_0x_hex()
 
-    def event(self, record: LogRecord) -> Event | None:
+    def event(self, record: LogRecord) -> ContractEvent | None:
         return self._decoder.event(record)
 
     def observe(self, block: int) -> None:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.database import open_database, transaction
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import EventIndex
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.rpc.schema import LOG_FIELDS
@@ -197,7 +197,7 @@ class EventStore(EventIndex):
         self.replace_from(start, [event for event in decoded if event is not None], self._head - self._finality)
         self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
 
-    def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], Event]) -> Event | None:
+    def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], ContractEvent]) -> ContractEvent | None:
         log = json.loads(raw)
         key = bytes.fromhex(log["blockHash"][2:]), int(log["logIndex"], 16)
         return known.get(key) or self._log.event(LogRecord(log, timestamp))

@@ -135,7 +135,7 @@ _NONCE_IN_USE = ("already", "known transaction", "nonce", "replacement")
 
 
 @dataclass(frozen=True, slots=True)
-class Operation:
+class TxScope:
     """A caller's unit of work. `owner` marks its outbox entries, and `finished` numbers those that have an outcome."""
 
     owner: str
@@ -143,14 +143,14 @@ class Operation:
 
 
 class _ThreadState(threading.local):
-    operation: Operation | None = None
+    operation: TxScope | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class TxBatch:
     """The transactions that one caller waits for, in order."""
 
-    operation: Operation
+    operation: TxScope
     entries: list[OutboxEntry] = field(default_factory=list)
 
 
@@ -260,7 +260,7 @@ class Sender:
             number += 1
 
     @contextmanager
-    def operation(self) -> Iterator[Operation]:
+    def operation(self) -> Iterator[TxScope]:
         """Keep this thread's transactions resumable until the block has ended.
 
         Print or save a result inside the block. If that fails, repeating the calls returns their receipts and pays
@@ -270,7 +270,7 @@ class Sender:
             yield self._thread.operation
             return
         with self.outbox.new_owner() as owner:
-            operation = self._thread.operation = Operation(owner)
+            operation = self._thread.operation = TxScope(owner)
             try:
                 yield operation
             except (RevertedError, TransactionReplacedError):
@@ -281,7 +281,7 @@ class Sender:
             finally:
                 self._thread.operation = None
 
-    def _mark_reported(self, operation: Operation) -> None:
+    def _mark_reported(self, operation: TxScope) -> None:
         # All at once, or repeating an interrupted operation would send its first calls again.
         with cleaning_up("the next identical transaction will be taken for a rerun of this one"):
             self.outbox.mark_reported(operation.finished)

@@ -55,7 +55,7 @@ def create(
     image_size: Annotated[int | None, typer.Option(min=1, help="Image side. Default: as given, up to 128.")] = None,
     scale: ScaleOption = None,
     scoring: ScoringOptions,
-    licence: Annotated[list[str], typer.Option("--license", "--licence", help="Each accepted license.")] = ["CC0-1.0"],
+    licenses: Annotated[list[str], typer.Option("--license", help="Each accepted license.")] = ["CC0-1.0"],
     consent: Annotated[str, typer.Option(help="Statement that contributors must accept.")] = CONSENT,
     max_items_each: Annotated[int | None, typer.Option(min=1, help="Maximum paid items per contributor.")] = None,
     items: Annotated[
@@ -90,7 +90,7 @@ def create(
         language_model=scoring.language_model,
         languages=tuple(scoring.language or ()),
         wants=tuple(scoring.want or ()),
-        licenses=tuple(licence),
+        licenses=tuple(licenses),
         consent=consent,
         sealed=sealed,
         items=items,

@@ -32,7 +32,7 @@ def submit(
     *,
     columns: ColumnOptions,
     personal_data: PersonalDataOption = "stop",
-    licence: LicenseOption = "CC0-1.0",
+    license_name: LicenseOption = "CC0-1.0",
     invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
     node: NodeOptions,
@@ -43,12 +43,12 @@ def submit(
     Commits to the data, reveals it in the reveal phase, serves it until it is scored, and claims the reward. If
     interrupted, rerun the same command to resume. The bond is forfeited if the data is not revealed and served.
 
-    Example: hydra-node data submit --campaign 1 --file my-digits.npz --licence CC0-1.0
+    Example: hydra-node data submit --campaign 1 --file my-digits.npz --license CC0-1.0
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
     reading = columns.read_options(personal_data=personal_data)
-    submission = chosen.submit(file, columns=reading, license_name=licence, invitation=link, wait=wait)
+    submission = chosen.submit(file, columns=reading, license_name=license_name, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

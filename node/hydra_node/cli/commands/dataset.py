@@ -17,7 +17,7 @@ def create(
     *,
     columns: ImportOptions,
     classes: ClassesOption = None,
-    licence: LicenseOption = "none",
+    license_name: LicenseOption = "none",
     node: FetchOptions,
     output: Output,
 ) -> None:
@@ -29,7 +29,7 @@ def create(
     Example: hydra-node dataset create reviews.csv --label stars
     """
     open_client(output, node).create_dataset(
-        source, columns=columns.read_options(classes=classes), license_name=licence
+        source, columns=columns.read_options(classes=classes), license_name=license_name
     )
 
 

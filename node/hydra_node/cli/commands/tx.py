@@ -35,4 +35,4 @@ def cancel(
     client.cancel_transaction(number)
     check = client.session.signer.command("tx list")
     text = f"sent a cancellation of transaction {number}; check the result with: {check}"
-    output.event("cancelling", text, number=number)
+    output.event("canceling", text, number=number)

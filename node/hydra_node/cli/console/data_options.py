@@ -10,7 +10,7 @@ from hydra_node.datasets.readers import PersonalDataChoice, ReadOptions
 
 FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
 
-LicenseOption = Annotated[str, typer.Option("--license", "--licence", help="License of the data, such as CC0-1.0.")]
+LicenseOption = Annotated[str, typer.Option("--license", help="License of the data, such as CC0-1.0.")]
 TestOption = Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")]
 GroupByOption = Annotated[
     list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")

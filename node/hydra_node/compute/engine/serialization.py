@@ -34,7 +34,7 @@ class InvalidTensorsError(HydraError):
     """The data is not valid safetensors."""
 
 
-class Layout(NamedTuple):
+class TensorHeader(NamedTuple):
     """What the header says of a tensor: its `dtype`, such as "float32", the bytes of one element, and its shape."""
 
     dtype: str
@@ -55,13 +55,13 @@ def save(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, 
 
 def buffers(tensors: Mapping[str, npt.NDArray[np.generic]], metadata: Mapping[str, str]) -> list[memoryview]:
     """Return the consecutive parts of a safetensors file, which alias the tensors."""
-    layouts = {name: Layout(tensor.dtype.name, tensor.itemsize, tensor.shape) for name, tensor in tensors.items()}
+    layouts = {name: TensorHeader(tensor.dtype.name, tensor.itemsize, tensor.shape) for name, tensor in tensors.items()}
     prefix, order = file_header(layouts, metadata)
     contents = (np.ascontiguousarray(tensors[name]).reshape(-1).view(np.uint8).data for name in order)
     return [memoryview(prefix), *contents]
 
 
-def file_header(layouts: Mapping[str, Layout], metadata: Mapping[str, str]) -> tuple[bytes, list[str]]:
+def file_header(layouts: Mapping[str, TensorHeader], metadata: Mapping[str, str]) -> tuple[bytes, list[str]]:
     """Return the start of a safetensors file, and the names of the tensors in the order in which their bytes follow."""
     header: dict[str, object] = {_METADATA: dict(metadata)}
     end = 0

@@ -38,7 +38,7 @@ _MIN_MEASURED_SECONDS = 0.1 if sys.platform == "win32" else 0.0
 _T = TypeVar("_T")
 
 
-class Timing(NamedTuple):
+class ComputeTiming(NamedTuple):
     """A computation's start and end in Unix time, and its CPU seconds per thread, without pauses and other load."""
 
     started: float
@@ -64,7 +64,7 @@ class StepReport:
     credited: int
     seconds: float
     digest: bytes
-    timing: Timing | None
+    timing: ComputeTiming | None
 
 
 RemoteGradient = Callable[[int, Model, Samples], Gradient]
@@ -133,7 +133,7 @@ class TrainingWorkload:
         self.omitted = 0
         self.on_applied: Callable[[CommittedStep, TrainState], None] = lambda _committed, _state: None
         self._loss: float | None = None  # of this step's local batch, once it has been computed
-        self._timing: Timing | None = None
+        self._timing: ComputeTiming | None = None
         self._contributed_at = self._applied_at = time.perf_counter()
         self._wait_seconds = self._apply_seconds = self._overhead_seconds = 0.0
         self._state_lock = threading.Lock()
@@ -191,7 +191,7 @@ class TrainingWorkload:
             return contribution(model, samples, step)
         return contribution(model, samples, step, partial(remote, step, model))
 
-    def _telemetry(self, count: int, spent: float, timing: Timing) -> Telemetry:
+    def _telemetry(self, count: int, spent: float, timing: ComputeTiming) -> Telemetry:
         """Describe a contribution of `count` samples that took `spent` seconds, so that the leader can size the next.
 
         A small batch must not look slow, or it would shrink further. Fixed costs are therefore reported apart, and the
@@ -275,7 +275,7 @@ class TrainingWorkload:
             times.append(self._model.cpu_seconds() - started)
         self._overhead_seconds = statistics.mean(times) if _MIN_MEASURED_SECONDS else min(times)
 
-    def _compute(self, ranges: Ranges) -> tuple[Gradient, Timing]:
+    def _compute(self, ranges: Ranges) -> tuple[Gradient, ComputeTiming]:
         step = self.training.step
         model = self._model
         started = time.time()
@@ -293,7 +293,9 @@ class TrainingWorkload:
         quantized = quantize(computed.vector, self._format.codec, rounding_key(step, ranges))
         if ranges:
             pause(is_last=True)
-        return computed._replace(vector=quantized), Timing(started, time.time(), model.cpu_seconds() - cpu_started)
+        return computed._replace(vector=quantized), ComputeTiming(
+            started, time.time(), model.cpu_seconds() - cpu_started
+        )
 
     def _pause(self, throttle: Throttle, *, is_last: bool = False) -> None:
         if self._closed.wait(throttle.pause_seconds(is_last=is_last)):

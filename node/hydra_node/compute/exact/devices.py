@@ -37,7 +37,7 @@ _caught: set[str] = set()
 
 
 @dataclass(frozen=True)
-class Verdict:
+class DeviceCheck:
     """Whether an OpenCL device may be used.
 
     Attributes:
@@ -178,7 +178,7 @@ class GuardedExecutor(Executor):
             totals[name][...] = values
 
 
-def survey() -> list[Verdict]:
+def survey() -> list[DeviceCheck]:
     """Test and time every OpenCL device. This needs the extra `gpu`, and takes as long as the drivers compile.
 
     Raises:
@@ -188,9 +188,9 @@ def survey() -> list[Verdict]:
     for name, device in _drivers().devices().items():
         try:
             _check(name)
-            verdicts.append(Verdict(name, device.description, "", speed(name)))
+            verdicts.append(DeviceCheck(name, device.description, "", speed(name)))
         except DeviceError as error:
-            verdicts.append(Verdict(name, device.description, error.what, 0.0))
+            verdicts.append(DeviceCheck(name, device.description, error.what, 0.0))
     return verdicts
 
 

@@ -124,8 +124,8 @@ function model({ number, model: cid, export: status }) {
 function audits({ final, error, false_steps: falseSteps, trainers, settled }) {
   const line = (text, kind) => h("div", { class: kind }, text);
   const conduct = (who) => {
-    if (who.offence) return line(`It ${who.offence}`, "bad");
-    return who.expelled ? line("Expelled after a replay", "bad") : line("No offence found", "quiet");
+    if (who.offense) return line(`It ${who.offense}`, "bad");
+    return who.expelled ? line("Expelled after a replay", "bad") : line("No offense found", "quiet");
   };
   const columns = [
     ["Trainer", (who) => account(who.name, who.account)],

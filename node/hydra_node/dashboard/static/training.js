@@ -5,7 +5,7 @@ import { amount, count, percent, short, until, when } from "./format.js";
 import { linePlot, sharePlot } from "./plot.js";
 
 // By the kinds of the events in `hydra_node.events`.
-const SYMBOLS = { progress: "•", left: "↓", attempt: "↻", accused: "!", judged: "!" };
+const SYMBOLS = { progress: "•", left: "↓", launch: "↻", accused: "!", judged: "!" };
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 

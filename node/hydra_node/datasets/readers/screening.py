@@ -9,7 +9,7 @@ from decimal import Decimal
 from typing import Any
 
 from hydra_node.datasets import personal_data
-from hydra_node.datasets.personal_data import Finding, PersonalData
+from hydra_node.datasets.personal_data import PersonalData, PersonalDataMatch
 from hydra_node.datasets.readers import values
 
 _SHOWN_ROWS = 5
@@ -24,13 +24,13 @@ class _Hits:
     rows: list[int] = field(default_factory=list)
     examples: list[str] = field(default_factory=list)
 
-    def add(self, row: int, where: str, found: Iterable[Finding]) -> None:
+    def add(self, row: int, where: str, found: Iterable[PersonalDataMatch]) -> None:
         self.rows.append(row)
         if len(self.examples) < _SHOWN_ROWS:
             self.examples.append(f"{where} ({', '.join(map(str, found))})")
 
 
-class Screening:
+class PersonalDataScan:
     """The personal data in each column. Which columns will be published is known only after all rows were seen."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class Screening:
 
     def add(self, row: int, where: str, column: str, cell: Any) -> None:
         """Search one cell."""
-        found: dict[PersonalData, Finding] = {}
+        found: dict[PersonalData, PersonalDataMatch] = {}
         is_long_number = False
         for heading, text in _texts(column, cell):
             is_long_number = not isinstance(cell, list | dict) and bool(_LONG_NUMBER.fullmatch(text))

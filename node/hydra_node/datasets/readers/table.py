@@ -18,7 +18,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, geotags, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.profile import ColumnProfile, Form
-from hydra_node.datasets.readers.screening import Screening
+from hydra_node.datasets.readers.screening import PersonalDataScan
 from hydra_node.datasets.readers.sources import Source, open_source
 from hydra_node.system import filesystem
 
@@ -74,7 +74,7 @@ class Table:
         self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
         self._publishes = publishes
-        self._screening = Screening() if publishes else None  # None once there is nothing left to decide
+        self._screening = PersonalDataScan() if publishes else None  # None once there is nothing left to decide
         self._left_out: set[int] = set()
         self._located_photos = 0
 

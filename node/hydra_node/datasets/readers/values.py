@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets import dates, unicode
-from hydra_node.datasets.columns import Column, DateOrder, Message, ToolCall, abbreviate
+from hydra_node.datasets.columns import ChatMessage, Column, DateOrder, ToolCall, abbreviate
 
 # Convert conversations and tools in the formats of OpenAI and ShareGPT to what transformers' chat templates read.
 
@@ -31,7 +31,7 @@ _ROLES = {
 }
 
 
-def to_messages(value: Any) -> list[Message]:
+def to_messages(value: Any) -> list[ChatMessage]:
     """Return the messages of a conversation, which may be written as JSON. Raises ValueError."""
     turns = _parsed(value)
     if not (isinstance(turns, list) and turns and all(isinstance(turn, dict) for turn in turns)):
@@ -54,7 +54,7 @@ def to_tools(value: Any) -> str:
     return msgspec.json.encode(tools).decode() if tools else ""
 
 
-def _to_message(turn: dict[str, Any]) -> Message:
+def _to_message(turn: dict[str, Any]) -> ChatMessage:
     speaker = turn.get("role", turn.get("from"))
     if not isinstance(speaker, str):
         raise TypeError("it must have a role")
@@ -79,7 +79,7 @@ def _to_message(turn: dict[str, Any]) -> Message:
     fields: dict[str, Any] = {"role": role, "content": "" if calls and not content else _to_text(content, role)}
     fields |= {name: value for name, value in optional.items() if value}
     # Encoding rejects unpaired surrogates, and decoding checks the types.
-    return msgspec.json.decode(msgspec.json.encode(fields), type=Message)
+    return msgspec.json.decode(msgspec.json.encode(fields), type=ChatMessage)
 
 
 def _to_text(content: Any, role: str) -> str:

@@ -18,7 +18,7 @@ from hydra_node.compute.exact import self_test
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
-from hydra_node.gateway.compute.image import Image, Routine, Span, Workspace, workspaces
+from hydra_node.gateway.compute.image import Image, MemoryRegion, Routine, Workspace, workspaces
 
 MAX_MEMORY_BYTES = tab_memory.MAX_BYTES
 _PART_BYTES = 1 << 22  # an interrupted download loses at most one part
@@ -47,19 +47,19 @@ class _StoredCheck(msgspec.Struct):
     name: str
     image: _StoredImage
     routine: Routine
-    outputs: dict[str, Span]
+    outputs: dict[str, MemoryRegion]
     digests: Mapping[str, str]
 
 
 class _Bucket(msgspec.Struct):
     routine: Routine
-    inputs: dict[str, Span]  # the tensors of a micro-batch that the routine reads
+    inputs: dict[str, MemoryRegion]  # the tensors of a micro-batch that the routine reads
 
 
 class _Job(msgspec.Struct):
     image: _StoredImage
-    parameters: Span
-    result: Span  # the gradient, the execution trace and the loss
+    parameters: MemoryRegion
+    result: MemoryRegion  # the gradient, the execution trace and the loss
     buckets: dict[int, _Bucket]
 
 
@@ -194,6 +194,6 @@ def _store_job(store: _Store, program: Program, cache_weights: bool) -> _Job:
     buckets = {}
     for length, graph, routine in zip(program.graphs, graphs, routines, strict=True):
         shapes = {name: graph.inputs[name].shape for name in batch_names if name in graph.inputs}
-        spans = {name: Span(inputs[name], 4 * math.prod(shape)) for name, shape in shapes.items()}
+        spans = {name: MemoryRegion(inputs[name], 4 * math.prod(shape)) for name, shape in shapes.items()}
         buckets[length] = _Bucket(routine, spans)
     return _Job(store.add_image(image), parameters, result, buckets)

@@ -29,7 +29,7 @@ _COUNTER_BYTES = 16  # for each instruction
 _LARGE_WEIGHT_BYTES = 1 << 16  # a smaller one is not worth a request of its own
 
 
-class Span(msgspec.Struct, frozen=True):
+class MemoryRegion(msgspec.Struct, frozen=True):
     """`size` bytes of the memory."""
 
     address: int
@@ -47,9 +47,9 @@ class Workspace(msgspec.Struct, frozen=True):
 class Routine(msgspec.Struct, frozen=True):
     """The arguments of `machine.take_part` that all threads share."""
 
-    code: Span
-    slots: Span
-    counters: Span
+    code: MemoryRegion
+    slots: MemoryRegion
+    counters: MemoryRegion
 
 
 def workspaces() -> list[Workspace]:
@@ -76,9 +76,9 @@ class Image:
         self.setup: list[Routine] = []
         self._end_of_bundle = 0
 
-    def reserve(self, size: int) -> Span:
+    def reserve(self, size: int) -> MemoryRegion:
         """Set aside `size` bytes, which hold whatever an earlier image left there."""
-        span = Span(self.size, size)
+        span = MemoryRegion(self.size, size)
         self.size += VECTOR_BYTES * pieces(size, VECTOR_BYTES)
         return span
 
@@ -125,9 +125,9 @@ class Image:
         def put_routine(code: Array, instructions: int, buffers: Sequence[int]) -> Routine:
             table = np.array(buffers, np.int64)
             return Routine(
-                code=Span(self.put(code), code.nbytes),
-                slots=Span(self.put(table), table.nbytes),
-                counters=Span(counters, _COUNTER_BYTES * instructions),
+                code=MemoryRegion(self.put(code), code.nbytes),
+                slots=MemoryRegion(self.put(table), table.nbytes),
+                counters=MemoryRegion(counters, _COUNTER_BYTES * instructions),
             )
 
         for weight in packed:

@@ -24,7 +24,7 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute import schedule
 from hydra_node.gateway.compute.schedule import WINDOW, Pace
 from hydra_node.gateway.pay.bonds import WageTerms, check_probability
-from hydra_node.gateway.pay.ledger import Ledger, Unchecked, Visitor, Work
+from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Visitor, Work
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
 
@@ -158,7 +158,7 @@ class BrowserPool:
 
     def __init__(
         self,
-        ledger: Ledger,
+        ledger: PayoutBook,
         job_id: int,
         terms: WageTerms,
         options: ComputeOptions,
@@ -380,7 +380,7 @@ class BrowserPool:
                 backlog = _backlog(browser, now)
                 browsers.append(browser)
                 candidates.append(
-                    schedule.Candidate(browser.pace, backlog, standing.has_parameters, room, standing.quota)
+                    schedule.MeasuredBrowser(browser.pace, backlog, standing.has_parameters, room, standing.quota)
                 )
 
         tasks = list(wave.unassigned)

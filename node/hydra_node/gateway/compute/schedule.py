@@ -63,7 +63,7 @@ class Pace:
         return max(computing + transfer, backlog + max(computing, self.upload))
 
 
-class Candidate(NamedTuple):
+class MeasuredBrowser(NamedTuple):
     """A measured browser.
 
     Attributes:
@@ -90,7 +90,7 @@ class Choice(NamedTuple):
 
 
 def plan(
-    sizes: Sequence[int], candidates: Sequence[Candidate], own_pace: float, own_backlog: float
+    sizes: Sequence[int], candidates: Sequence[MeasuredBrowser], own_pace: float, own_backlog: float
 ) -> Iterator[Choice]:
     """Yield the assignments to send now.
 
@@ -127,7 +127,7 @@ def plan(
             yield Choice(batch, index, arrival)
         own_finish -= own_pace * size
         batch += 1
-        states[index] = Candidate(state.pace, arrival, True, max(0, state.room - 1), state.quota - 1)
+        states[index] = MeasuredBrowser(state.pace, arrival, True, max(0, state.room - 1), state.quota - 1)
         heapq.heappush(queue, (finish(index, size), index))
 
 

@@ -25,7 +25,7 @@ class Cost(NamedTuple):
     disk: int
 
 
-class Charge(NamedTuple):
+class BudgetCharge(NamedTuple):
     """What a submission still takes from the budget. It is `recent` for a day."""
 
     subnet: str
@@ -40,7 +40,7 @@ def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool
     return SHARE * (used[subnet] + amount) <= left_by_others
 
 
-def admit(budget: Cost, charges: Sequence[Charge], new: Charge) -> None:
+def admit(budget: Cost, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
     """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
     remedy = "try again tomorrow, or use another gateway"
 

@@ -35,7 +35,7 @@ from hydra_node.chain.wallet.signatures import recover_typed_data_signer
 from hydra_node.datasets import items, sealing
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data import permits
-from hydra_node.gateway.data.budget import DAY_SECONDS, Charge, Cost, RelayRefusedError, admit
+from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
 from hydra_node.gateway.data.examples import Example, examples_of
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
@@ -230,7 +230,7 @@ class Relayer:
 
     def _is_open(self, campaign: int) -> bool:
         job = lifecycle.job_state(self._history, campaign)
-        is_active = job.state == State.ACTIVE and not job.cancelled_at
+        is_active = job.state == State.ACTIVE and not job.canceled_at
         is_allowed = not self._allowed or campaign in self._allowed
         return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
@@ -272,7 +272,7 @@ class Relayer:
         self,
         campaign: int,
         found: Sequence[items.Item],
-        licence: str,
+        license_name: str,
         *,
         account: str,
         payout: str,
@@ -291,7 +291,7 @@ class Relayer:
                 f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
                 remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
             )
-        prepared = prepare_items(policy, found, licence, "the submission")
+        prepared = prepare_items(policy, found, license_name, "the submission")
         keys = sealing.Keys.new() if policy.sealed else None
         payload = prepared.encrypt(keys) if keys else prepared.payload
         opening = new_opening(self.client, campaign, account, prepared.reveal_args(str(unixfs.cid_of(payload))))
@@ -393,7 +393,7 @@ class Relayer:
     def _deposits(self, submissions: Sequence[Relayed]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)
 
-    def _charge(self, each: Relayed) -> Charge:
+    def _charge(self, each: Relayed) -> BudgetCharge:
         event = self._commit_event(each)
         settled = self._events(BondSettled, each)
         recent = self.now < each.created_at + DAY_SECONDS
@@ -404,7 +404,7 @@ class Relayer:
         bond = self._terms(each.campaign).bond if holds_bond else 0
         fee = event.fee if event else each.max_fee
         cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
-        return Charge(each.subnet, each.account, cost, recent)
+        return BudgetCharge(each.subnet, each.account, cost, recent)
 
     # Transactions
 

@@ -11,7 +11,7 @@ from aiohttp import web
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.gateway import protocol
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import Ledger
+from hydra_node.gateway.pay.ledger import PayoutBook
 
 BODY_SECONDS = 20.0
 _CACHED_RECEIPTS = 1024
@@ -40,7 +40,9 @@ class AccountApi:
         trains: Whether the gateway takes jobs, so that a visitor can wait for one.
     """
 
-    def __init__(self, client: ChainClient, ledger: Ledger, why_idle: Callable[[str], str], *, trains: bool) -> None:
+    def __init__(
+        self, client: ChainClient, ledger: PayoutBook, why_idle: Callable[[str], str], *, trains: bool
+    ) -> None:
         self._client = client
         self._ledger = ledger
         self._why_idle = why_idle

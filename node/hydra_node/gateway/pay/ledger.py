@@ -71,7 +71,7 @@ class Payment(NamedTuple):
     wei: int
 
 
-class Account(msgspec.Struct):
+class GatewayAccount(msgspec.Struct):
     """What a gateway knows about one key across jobs.
 
     Attributes:
@@ -154,7 +154,7 @@ class Work(NamedTuple):
 class Statement(NamedTuple):
     """An account, with its wei in credits (`pending`), in positions (`locked`) and in payments (`sending`)."""
 
-    account: Account
+    account: GatewayAccount
     pending: int
     locked: int
     sending: int
@@ -174,7 +174,7 @@ def ledger_path(client: ChainClient, node_folder: Path) -> Path:
     return node_folder / "ledgers" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
 
 
-class Ledger:
+class PayoutBook:
     """The books of one gateway. Methods block, may be called from any thread, and may raise `sqlite3.Error`.
 
     Attributes:
@@ -234,7 +234,7 @@ class Ledger:
             untraced = [each for each in self._books().values() if each.is_convicted and not each.is_traced]
             suspects = {signer for each in untraced for signer in each.positions}
             for signer, payout, subnet in visitors:
-                account = self._account(signer) or Account(payout)
+                account = self._account(signer) or GatewayAccount(payout)
                 vouched = 0 if signer in suspects else invitations.vouched(self._db, signer)
                 is_regular = REGULAR_DIVISOR * account.bond >= book.terms.liability
                 is_known = signer in book.positions or is_regular or vouched
@@ -254,7 +254,7 @@ class Ledger:
         """Credit a gradient's results. This must precede its use, or a crash would erase the trace of a lie."""
         with self._changing(job_id) as book:
             for (signer, payout, subnet), samples in work.accepted.items():
-                account = self._account(signer) or Account(payout)
+                account = self._account(signer) or GatewayAccount(payout)
                 account.samples += samples
                 account.seen_at = time.time()
                 self._save(signer, account)
@@ -277,7 +277,7 @@ class Ledger:
             book.segments += 1
 
     def unchecked(self, job_id: int, step: int) -> list[Unchecked]:
-        """Return the results that entered a step unchecked, in any attempt."""
+        """Return the results that entered a step unchecked, in any launch."""
         with self.transaction() as db:
             rows = db.execute("SELECT signer, inputs, digest FROM unchecked WHERE job = ? AND step = ?", (job_id, step))
             return [Unchecked(*row) for row in rows]
@@ -372,7 +372,7 @@ class Ledger:
                     pending += book.terms.wage(credited.get(job_id, 0))
                     locked += position.bond
             sending = sum(payment.wei for payment in self._payments() if payment.signer == signer)
-            account = self._account(signer) or Account(signer)
+            account = self._account(signer) or GatewayAccount(signer)
             return Statement(account, pending, locked, sending, invitations.vouched(db, signer) > 0)
 
     # The gateway's debts
@@ -408,7 +408,7 @@ class Ledger:
             yield book
             db.execute("UPDATE jobs SET book = ? WHERE job = ?", (msgspec.json.encode(book), job_id))
 
-    def _release(self, signer: str, account: Account, wages: int = 0, wanted_bond: int = 0) -> None:
+    def _release(self, signer: str, account: GatewayAccount, wages: int = 0, wanted_bond: int = 0) -> None:
         """Add wages to an account, make a payment of what is not held back, and save the account."""
         if account.is_leaving:
             released = bonds.release(0, account.bond + wages, 0, self.min_payout)
@@ -448,18 +448,18 @@ class Ledger:
         rows = self._db.execute("SELECT id, signer, address, wei FROM payments ORDER BY rowid")
         return [Payment(name, signer, address, int(wei)) for name, signer, address, wei in rows]
 
-    def _accounts(self) -> dict[str, Account]:
+    def _accounts(self) -> dict[str, GatewayAccount]:
         rows = self._db.execute("SELECT signer, account FROM accounts")
-        return {signer: msgspec.json.decode(account, type=Account) for signer, account in rows}
+        return {signer: msgspec.json.decode(account, type=GatewayAccount) for signer, account in rows}
 
-    def _account(self, signer: str) -> Account | None:
+    def _account(self, signer: str) -> GatewayAccount | None:
         row = self._db.execute("SELECT account FROM accounts WHERE signer = ?", (signer,)).fetchone()
-        return msgspec.json.decode(row[0], type=Account) if row else None
+        return msgspec.json.decode(row[0], type=GatewayAccount) if row else None
 
-    def _known_account(self, signer: str) -> Account:
+    def _known_account(self, signer: str) -> GatewayAccount:
         account = self._account(signer)
         assert account is not None, "every position and payment has an account"
         return account
 
-    def _save(self, signer: str, account: Account) -> None:
+    def _save(self, signer: str, account: GatewayAccount) -> None:
         self._db.execute("REPLACE INTO accounts VALUES (?, ?)", (signer, msgspec.json.encode(account)))

@@ -17,7 +17,7 @@ from hydra_node.chain.rewards import claim
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.events import GatewayResult, Listener, Notice, Topic
-from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Ledger, Payment
+from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Payment, PayoutBook
 from hydra_node.gateway.pay.tracing import trace
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
@@ -48,7 +48,7 @@ class Payouts:
         report: Receives a `GatewayResult` for each job that has ended, and a `Notice` for each liar that is traced.
     """
 
-    def __init__(self, client: ChainClient, host: Host, ledger: Ledger, report: Listener) -> None:
+    def __init__(self, client: ChainClient, host: Host, ledger: PayoutBook, report: Listener) -> None:
         self._client = client
         self._host = host
         self._ledger = ledger

@@ -21,7 +21,7 @@ from hydra_node.compute.engine.model import Gradient, Model, add_gradients
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.datasets.errors import INVALID_DATA
-from hydra_node.gateway.pay.ledger import Ledger, Unchecked
+from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked
 from hydra_node.gateway.protocol import result_digest
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.jobs.job import StoredJob
@@ -70,7 +70,7 @@ def find_liars(model: Model, samples: SampleSource, step: int, results: Iterable
     return {each.signer for each in results if true_digests.get(each.inputs, each.digest) != each.digest}
 
 
-def trace(ipfs: IpfsClient, ledger: Ledger, job: StoredJob, peer: str, cid: str) -> set[str]:
+def trace(ipfs: IpfsClient, ledger: PayoutBook, job: StoredJob, peer: str, cid: str) -> set[str]:
     """Return the keys that lied to the gateway `peer` in the step that the file `cid` accuses. Blocking.
 
     Raises:

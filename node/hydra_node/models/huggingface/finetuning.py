@@ -37,7 +37,7 @@ PROGRESS_SECONDS = 10.0
 _READ_ROWS = 32
 
 
-def draft(ipfs: IpfsClient, source: str, data: sharded.Dataset, options: TrainingOptions, note: Note) -> Draft:
+def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: TrainingOptions, note: Note) -> Draft:
     """Load a model, give it a head for its task, and store the preprocessed rows that the job needs.
 
     The model trains in eval mode: dropout is off, and batch normalization keeps its statistics.
@@ -170,7 +170,7 @@ def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-def _encode_rows(preprocessor: Preprocessor, data: sharded.Dataset, count: int) -> Iterator[EncodedRow]:
+def _encode_rows(preprocessor: Preprocessor, data: sharded.DatasetReader, count: int) -> Iterator[EncodedRow]:
     """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
     is_empty = True
     for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
@@ -192,7 +192,7 @@ def _encode_rows(preprocessor: Preprocessor, data: sharded.Dataset, count: int) 
         raise InvalidRequestError(f"no row can be trained on: {', '.join(preprocessor.changes)}")
 
 
-def _random_rows(data: sharded.Dataset, count: int, seed: int, note: Note) -> Iterator[tuple[int, Row]]:
+def _random_rows(data: sharded.DatasetReader, count: int, seed: int, note: Note) -> Iterator[tuple[int, Row]]:
     chosen = np.arange(count)
     if count < len(data):
         note(f"the job is shorter than one epoch: using a random {count:,} of the {len(data):,} rows")

@@ -226,7 +226,7 @@ class _Model:
 def _write_tensors(path: Path, templates: Mapping[str, Tensor], read: Callable[[str], Tensor]) -> None:
     """Write a safetensors file, reading one tensor at a time and converting it to the type of its template."""
     layouts = {
-        name: serialization.Layout(str(each.dtype).removeprefix("torch."), each.itemsize, tuple(each.shape))
+        name: serialization.TensorHeader(str(each.dtype).removeprefix("torch."), each.itemsize, tuple(each.shape))
         for name, each in templates.items()
     }
     header, order = serialization.file_header(layouts, {"format": "pt"})

@@ -51,7 +51,7 @@ log = logging.getLogger(__name__)
 KEY_STAKE_PERCENT = 98
 
 
-class Access(Enum):
+class ItemAccess(Enum):
     """The items of a submission that a wallet may decrypt."""
 
     NONE = "none"
@@ -59,7 +59,7 @@ class Access(Enum):
     ALL = "all items"
 
 
-def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
+def get_access(client: ChainClient, job_id: int, wallet: str) -> ItemAccess:
     """Return what `wallet` may decrypt of a campaign's revealed, unrevoked submissions.
 
     Committee members and jurors may decrypt all items until the campaign ends. The sponsor may decrypt accepted items
@@ -69,16 +69,16 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> Access:
     wallet = wallet.lower()
     job = job_state(history, job_id)
     if job.ended_at:
-        return Access.ACCEPTED if job.state == State.SETTLED and job.sponsor.lower() == wallet else Access.NONE
+        return ItemAccess.ACCEPTED if job.state == State.SETTLED and job.sponsor.lower() == wallet else ItemAccess.NONE
     if not job.started_at:
-        return Access.NONE
+        return ItemAccess.NONE
     draw = history.find(CommitteeDrawn, job_id=job_id)[-1].committee.draw
     members = {event.validator.lower() for event in history.find(Accepted, job_id=job_id, draw=draw)}
     if wallet in members:
-        return Access.ALL
+        return ItemAccess.ALL
     snapshots = {event.vote.snapshot for event in history.find(VoteOpened, job_id=job_id)} - {0}
     juries = (validator_weights(history, snapshot) for snapshot in snapshots)
-    return Access.ALL if any(wallet in _largest(jury) for jury in juries) else Access.NONE
+    return ItemAccess.ALL if any(wallet in _largest(jury) for jury in juries) else ItemAccess.NONE
 
 
 def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
@@ -287,11 +287,11 @@ class KeyExchange:
             raise HydraError(f"{record.payload} was revoked")
         # Before the reveal, a validator could still submit the data as its own.
         reveals = self._history.find(Revealed, job_id=record.job, cid=str(record.payload))
-        access = get_access(self._client, record.job, wallet) if reveals else Access.NONE
-        if access is Access.ALL:
+        access = get_access(self._client, record.job, wallet) if reveals else ItemAccess.NONE
+        if access is ItemAccess.ALL:
             return record.keys
         result = final_result(self._history, record.job)
-        if access is Access.ACCEPTED and result:
+        if access is ItemAccess.ACCEPTED and result:
             scores = download_scores(self._host.ipfs, result.evidence_cid, timeout=None)
             ids = {event.submission_id for event in reveals}
             accepted = [index for entry in scores.submissions if entry.id in ids for index in entry.accepted]

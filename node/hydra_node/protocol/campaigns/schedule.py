@@ -47,4 +47,4 @@ def has_closed(client: ChainClient, campaign: int) -> bool:
     """Return whether it is too late to submit to a campaign, or to invite to it. Blocking."""
     job = client.escrow.job(campaign)
     is_overdue = chain_time(client.rpc) >= client.submissions.deadlines(campaign).commit_end
-    return is_overdue or bool(job.cancelled_at or job.ended_at)
+    return is_overdue or bool(job.canceled_at or job.ended_at)

@@ -26,7 +26,7 @@ _RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
 _LARGE_SWARM = 64
 
 
-class Estimate(NamedTuple):
+class ResourceEstimate(NamedTuple):
     """The needs of each trainer if `min_trainers` equal machines take part.
 
     Attributes:
@@ -46,7 +46,7 @@ class Estimate(NamedTuple):
 
 def estimate(
     spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, input_bytes: int, validators: int
-) -> Estimate:
+) -> ResourceEstimate:
     """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
     trainers = spec.min_trainers
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
@@ -57,7 +57,7 @@ def estimate(
     auditing = audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators))
     compute = max(spec.steps * step_seconds(spec, samples_per_s, trainers), auditing)
     transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec)) + input_bytes / spec.min_link_speed
-    return Estimate(
+    return ResourceEstimate(
         lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
         slow_link_seconds=math.ceil(compute + transfers + spec.steps * LATENCY_SECONDS),
         download_bytes=input_bytes,

@@ -1,4 +1,4 @@
-"""A job's head: how far its committee has certified the training, and which attempt continues from there.
+"""A job's head: how far its committee has certified the training, and which launch continues from there.
 
 The committee moves the head in two ways, by certifying steps and by restarting (see docs/explanation/audit.md). This
 module reads those moves from the chain's events.
@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.events import Certified, Restarted
-from hydra_node.chain.bindings.structs import Attempt, Certificate
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
@@ -19,16 +19,16 @@ LEAD_SEGMENTS = 2
 
 
 class Restart(NamedTuple):
-    """The beginning of an attempt, with the number of steps that were certified before it."""
+    """The beginning of a launch, with the number of steps that were certified before it."""
 
     step: int
-    attempt: Attempt
+    launch: Launch
 
 
 class Certification(NamedTuple):
-    """The steps from `first_step` up to `certificate.step`, which `signers` members certified in attempt `attempt`."""
+    """The steps from `first_step` up to `certificate.step`, which `signers` members certified in launch `launch`."""
 
-    attempt: int
+    launch: int
     first_step: int
     certificate: Certificate
     signers: int
@@ -39,7 +39,7 @@ class Head:
     """All moves of a job's committee so far. Trainers are named by their wallets.
 
     Attributes:
-        restarts: One for each attempt, in order.
+        restarts: One for each launch, in order.
         certifications: One for each segment, in order.
         link: The digest of the latest move, which the next one must name.
     """
@@ -64,30 +64,30 @@ class Head:
         return self.certifications[-1].certificate.state if self.certifications else b""
 
     @property
-    def attempt(self) -> int:
-        """The number of the current attempt; 0 before the first."""
+    def launch(self) -> int:
+        """The number of the current launch; 0 before the first."""
         return len(self.restarts)
 
     @property
     def first_step(self) -> int:
-        """The step at which the current attempt began."""
+        """The step at which the current launch began."""
         return self.restarts[-1].step if self.restarts else 0
 
     @property
     def roster(self) -> tuple[str, ...]:
-        """The first members of the current attempt."""
-        return tuple(self.restarts[-1].attempt.roster) if self.restarts else ()
+        """The first members of the current launch."""
+        return tuple(self.restarts[-1].launch.roster) if self.restarts else ()
 
     @property
     def expelled(self) -> frozenset[str]:
         """The trainers that the committee has convicted. Only a final round slashes them."""
-        return frozenset(wallet for restart in self.restarts for wallet in restart.attempt.expelled)
+        return frozenset(wallet for restart in self.restarts for wallet in restart.launch.expelled)
 
     def is_open_to(self, wallet: str) -> bool:
-        """Return whether the current attempt takes a trainer in, or is reserved for another one's turn."""
+        """Return whether the current launch takes a trainer in, or is reserved for another one's turn."""
         if not self.restarts:
             return False
-        return wallet in self.roster or self.step >= self.restarts[-1].attempt.opens_at
+        return wallet in self.roster or self.step >= self.restarts[-1].launch.opens_at
 
     def is_due(self, step: int, segment_steps: int) -> bool:
         """Return whether a trainer should work on `step`. A swarm that asks for a certified one is a rival branch."""
@@ -98,7 +98,7 @@ class Head:
         return self.step + LEAD_SEGMENTS * segment_steps
 
 
-def head_of(history: EventStore, job_id: int, before: Event | None = None, *, final: bool = False) -> Head:
+def head_of(history: EventStore, job_id: int, before: ContractEvent | None = None, *, final: bool = False) -> Head:
     """Return a job's head as of the last refresh of `history`, or just `before` one of its events.
 
     With `final`, only moves count that no reorganization of the chain can take back.
@@ -112,9 +112,9 @@ def _advance(head: Head, moves: Sequence[Certified | Restarted]) -> Head:
     step = head.step
     for move in moves:
         if isinstance(move, Restarted):
-            restarts.append(Restart(move.step, move.attempt))
+            restarts.append(Restart(move.step, move.launch))
         else:
-            certifications.append(Certification(move.attempt, step, move.certificate, move.signers))
+            certifications.append(Certification(move.launch, step, move.certificate, move.signers))
             step = move.certificate.step
     return Head(tuple(restarts), tuple(certifications), moves[-1].link)
 

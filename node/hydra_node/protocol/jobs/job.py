@@ -103,9 +103,9 @@ def publish_inputs(client: ChainClient, ipfs: IpfsClient, job_id: int) -> None:
     ipfs.publish(Cid.parse(spec.program))
 
 
-def swarm_id(client: ChainClient, job_id: int, attempt: int) -> bytes:
-    """Return the 32-byte ID of an attempt's swarm. Every signature covers it, so none is valid in another attempt."""
-    name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{attempt}"
+def swarm_id(client: ChainClient, job_id: int, launch: int) -> bytes:
+    """Return the 32-byte ID of a launch's swarm. Every signature covers it, so none is valid in another launch."""
+    name = f"hydra-swarm:{client.deployment.chain_id}:{client.training.address.lower()}:{job_id}:{launch}"
     return hashlib.sha256(name.encode()).digest()
 
 
@@ -209,7 +209,7 @@ def audit_warnings(document: SettlementDocument, planned_steps: int) -> tuple[st
     if document.false_steps:
         steps = ", ".join(str(step) for step in document.false_steps)
         warnings.append(f"the model includes false steps that were found only after their certification: {steps}")
-    convicted = sum(1 for each in document.trainers if each.offence and each.samples)
+    convicted = sum(1 for each in document.trainers if each.offense and each.samples)
     if convicted:
         warnings.append(f"the model includes earlier work of {pluralize(convicted, 'trainer')} convicted of cheating")
     return tuple(warnings)

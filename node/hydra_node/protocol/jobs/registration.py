@@ -9,7 +9,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import current_phase, job_state
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
@@ -58,12 +58,12 @@ _BOUND_PEER = Fold((events.PeerBound,), None, _rebind)
 
 
 @dataclass(frozen=True, slots=True)
-class Enrollment:
+class JoinedTrainers:
     """Everyone who has joined a job, whether or not they may still work.
 
     Attributes:
         wallets: The wallet of each trainer's peer, in the order in which they joined.
-        joined_in: The attempt during which each wallet joined, with or without a valid binding; 0 before the first.
+        joined_in: The launch during which each wallet joined, with or without a valid binding; 0 before the first.
         left: The wallets that have left since the work began. Their stake stays allocated.
         expelled: The wallets that the committee has convicted.
         slashed: The wallets whose stake a final round has taken.
@@ -99,15 +99,17 @@ class Enrollment:
 
 @dataclass(frozen=True, slots=True)
 class _Enrolling:
-    """An enrollment, with what it takes to continue it: the current attempt, and each wallet's validly bound peer."""
+    """An enrollment, with what it takes to continue it: the current launch, and each wallet's validly bound peer."""
 
-    enrollment: Enrollment
-    attempt: int
+    enrollment: JoinedTrainers
+    launch: int
     peers: Mapping[str, PeerId]
 
 
-def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_id: int, registry: str) -> _Enrolling:
-    attempt = state.attempt
+def _enroll(
+    state: _Enrolling, new: Sequence[ContractEvent], history: EventStore, chain_id: int, registry: str
+) -> _Enrolling:
+    launch = state.launch
     peers = dict(state.peers)
     joined_in = dict(state.enrollment.joined_in)
     first_joins = dict(state.enrollment.first_joins)
@@ -120,11 +122,11 @@ def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_
             case events.TrainerJoined():
                 joins[event.trainer] = event
                 first_joins.setdefault(event.trainer, event)
-                joined_in[event.trainer] = attempt
+                joined_in[event.trainer] = launch
             case events.Restarted():
-                attempt = event.number
-                expelled.update(event.attempt.expelled)
-            case events.TrainerLeft() if attempt:
+                launch = event.number
+                expelled.update(event.launch.expelled)
+            case events.TrainerLeft() if launch:
                 left.add(event.trainer)
             case events.TrainerLeft():  # before the work begins, the wallet may join again, with any key
                 joins.pop(event.trainer, None)
@@ -143,22 +145,22 @@ def _enroll(state: _Enrolling, new: Sequence[Event], history: EventStore, chain_
     for wallet, peer in peers.items():
         wallets.setdefault(peer, wallet)  # a key that has signed for several wallets works for the first
     return _Enrolling(
-        Enrollment(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed), first_joins),
-        attempt,
+        JoinedTrainers(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed), first_joins),
+        launch,
         peers,
     )
 
 
 _ENROLLMENT = Fold(
     (events.TrainerJoined, events.TrainerLeft, events.TrainerBanned, events.Restarted),
-    _Enrolling(Enrollment(), 0, {}),
+    _Enrolling(JoinedTrainers(), 0, {}),
     _enroll,
 )
 
 
 def enrollment(
-    history: EventStore, job_id: int, chain_id: int, registry: str, before: Event | None = None
-) -> Enrollment:
+    history: EventStore, job_id: int, chain_id: int, registry: str, before: ContractEvent | None = None
+) -> JoinedTrainers:
     """Return a job's enrollment as of the last refresh of `history`, or just `before` one of its events.
 
     The contract cannot verify Ed25519 signatures, so anyone can claim any key. A trainer is admitted only if its
@@ -167,7 +169,7 @@ def enrollment(
     return history.fold(_ENROLLMENT, history, chain_id, registry, before=before, job_id=job_id).enrollment
 
 
-def enrollment_of(client: ChainClient, job_id: int, before: Event | None = None) -> Enrollment:
+def enrollment_of(client: ChainClient, job_id: int, before: ContractEvent | None = None) -> JoinedTrainers:
     """Return the `enrollment` of a job in the client's deployment."""
     return enrollment(client.history, job_id, client.deployment.chain_id, client.training.address, before)
 
@@ -233,7 +235,7 @@ def closing_seconds(duration: int, window: int) -> int:
 def seconds_left(job: Job, now: int) -> int:
     """Return how long training may continue, leaving time for a certificate before the end of work."""
     margin = closing_seconds(job.duration, job.window)
-    return 0 if job.ended_at or job.cancelled_at else max(0, job.work_end - margin - now)
+    return 0 if job.ended_at or job.canceled_at else max(0, job.work_end - margin - now)
 
 
 def require_open(client: ChainClient, job_id: int) -> None:

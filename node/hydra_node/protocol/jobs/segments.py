@@ -84,7 +84,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
 
     Args:
         step: Untrusted.
-        swarms: The IDs of the attempts to which it may belong.
+        swarms: The IDs of the launches to which it may belong.
         trainers: The peers that may sign or be assigned samples.
         size: The job's number of trainable parameters.
 
@@ -97,7 +97,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     except InvalidRecordError as error:
         raise InvalidStepError(f"step {record.step} is malformed: {error.what}") from error
     if record.swarm not in swarms or record.size != size:
-        raise InvalidStepError(f"step {record.step} belongs to another job or attempt")
+        raise InvalidStepError(f"step {record.step} belongs to another job or launch")
     # The names in `ranges` become part of the state, whose size must stay bounded.
     if not all(peer in trainers for peer in (*record.contributors, *record.shards, *record.ranges)):
         raise InvalidStepError(f"step {record.step} names a peer without stake in the job")

@@ -75,13 +75,13 @@ class PreparedSubmission:
     payload: bytes
     items_root: bytes
     item_count: int
-    licence_hash: bytes
+    license_hash: bytes
     consent_hash: bytes
     sealed: bool = False
     admission: Admission | None = None
 
     def reveal_args(self, cid: str) -> RevealArgs:
-        return (self.items_root, self.item_count, cid, self.licence_hash, self.consent_hash)
+        return (self.items_root, self.item_count, cid, self.license_hash, self.consent_hash)
 
     def encrypt(self, keys: sealing.Keys) -> bytes:
         """Return the payload for a sealed campaign. The same keys give the same bytes."""
@@ -96,22 +96,25 @@ class Opening:
     items_root: bytes
     item_count: int
     cid: str
-    licence_hash: bytes
+    license_hash: bytes
     consent_hash: bytes
     salt: bytes
     commitment: bytes
 
     def reveal(self, client: ChainClient, submission: int) -> None:
         """Reveal the submission on chain. Blocking, and safe to repeat."""
-        revealed = (self.items_root, self.item_count, self.cid, self.licence_hash, self.consent_hash)
+        revealed = (self.items_root, self.item_count, self.cid, self.license_hash, self.consent_hash)
         client.submissions.reveal(submission, *revealed, self.salt, key=f"reveal-{submission}-{self.commitment.hex()}")
 
 
-def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], licence: str, name: str) -> PreparedSubmission:
+def prepare_items(
+    policy: CampaignPolicy, found: Sequence[items.Item], license_name: str, name: str
+) -> PreparedSubmission:
     """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
-    if licence not in policy.licences:
+    if license_name not in policy.licenses:
         raise HydraError(
-            f"the campaign does not accept the license {licence!r}", expected=f"one of {', '.join(policy.licences)}"
+            f"the campaign does not accept the license {license_name!r}",
+            expected=f"one of {', '.join(policy.licenses)}",
         )
     schema = items.Schema.of(policy.item_schema)
     if len(found) > policy.max_items:
@@ -127,7 +130,7 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], licence: 
         payload=items.pack(schema, found),
         items_root=merkle.root(hashes),
         item_count=len(found),
-        licence_hash=hashlib.sha256(licence.encode()).digest(),
+        license_hash=hashlib.sha256(license_name.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
         sealed=policy.sealed,
     )
@@ -300,7 +303,7 @@ class Submitter:
     def _name(self, prepared: PreparedSubmission) -> str:
         # Deployments share the data directory and their job IDs overlap, but a commitment opens in only one.
         scope = f"{self._client.deployment.chain_id}:{self._client.submissions.address}:{self._client.address}"
-        content = keccak(prepared.items_root + prepared.licence_hash + prepared.consent_hash + scope.encode())
+        content = keccak(prepared.items_root + prepared.license_hash + prepared.consent_hash + scope.encode())
         return f"job-{self._campaign}-{content.hex()[:32]}"
 
     async def _commit(self, opening: Opening, admission: Admission | None) -> int:

@@ -128,7 +128,7 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
 
 
 def _question(
-    client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, licence: str, *, invited: bool
+    client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, license_name: str, *, invited: bool
 ) -> str:
     """Return what a contributor must agree to. Raises HydraError if the wallet cannot pay, or could only lose."""
     bond = client.submissions.terms(campaign).bond
@@ -142,7 +142,7 @@ def _question(
     most = client.currency.format(max_submission_fee(client, campaign, items, invited=invited), "up")
     sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
     return (
-        f"Submit {pluralize(items, 'item')}{sealed} under {licence} to '{policy.title}', "
+        f"Submit {pluralize(items, 'item')}{sealed} under {license_name} to '{policy.title}', "
         f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
         f"(up to {most} if others commit first)? You agree: {policy.consent}"
     )
@@ -187,5 +187,7 @@ def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
     scores = download_scores(ipfs, result.evidence_cid)
     entry = manifest_entry(scores.of(number), revealed)
     schema, columns = Schema.of(policy.item_schema), policy.item_schema.typed_columns()
-    licence = " OR ".join(policy.licences)
-    return save(ipfs, Manifest(schema=schema, columns=columns, licence=licence, rule=scores.rule, entries=(entry,)))
+    license_name = " OR ".join(policy.licenses)
+    return save(
+        ipfs, Manifest(schema=schema, columns=columns, license=license_name, rule=scores.rule, entries=(entry,))
+    )

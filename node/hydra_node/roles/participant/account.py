@@ -45,7 +45,7 @@ class Balance(Event, frozen=True, kw_only=True):
 
     Attributes:
         stake_wei: The stake by role, "trainer" or "validator". Jobs have `allocated_wei` of it.
-        thawing_wei: The stake by role that is unbonding.
+        unbonding_wei: The stake by role that is unbonding.
         claimable_wei: The rewards, fees and refunds that `claim` would collect.
         pending: The results that are not final yet.
         unreadable_jobs: The jobs whose rewards no peer provided, so that there may be more to claim.
@@ -56,7 +56,7 @@ class Balance(Event, frozen=True, kw_only=True):
     gas_wei: int
     stake_wei: dict[str, int]
     allocated_wei: dict[str, int]
-    thawing_wei: dict[str, int]
+    unbonding_wei: dict[str, int]
     claimable_wei: int
     pending: list[Pending]
     unreadable_jobs: list[int]
@@ -229,10 +229,10 @@ def balance(session: Session) -> Balance:
     for role, each in stakes.items():
         if each.active:
             lines.append(f"{show(each.active)} staked as {role}, {show(each.allocated)} of it in jobs")
-        if each.thawing:
+        if each.unbonding:
             now = chain_time(client.rpc)
             wallet = session.wallet_name
-            lines.append(format_withdrawal(role, wallet, each.thawing, each.ready_at, now, currency=client.currency))
+            lines.append(format_withdrawal(role, wallet, each.unbonding, each.ready_at, now, currency=client.currency))
 
     client.history.refresh()
     pending = _pending_results(client, address)
@@ -250,7 +250,7 @@ def balance(session: Session) -> Balance:
         gas_wei=gas,
         stake_wei={role: each.active for role, each in stakes.items()},
         allocated_wei={role: each.allocated for role, each in stakes.items()},
-        thawing_wei={role: each.thawing for role, each in stakes.items()},
+        unbonding_wei={role: each.unbonding for role, each in stakes.items()},
         claimable_wei=unclaimed,
         pending=pending,
         unreadable_jobs=list(unreadable),

@@ -66,7 +66,7 @@ def escrow_fields(client: ChainClient, number: int) -> dict[str, Any]:
         "refunded_wei": ledger.refunded,
         "window_seconds": job.window,
         "refundable_at": None if job.ended_at else job.expiry,
-        "canceled_at": job.cancelled_at or None,
+        "canceled_at": job.canceled_at or None,
         "ended_at": job.ended_at or None,
         "retention_days": RETENTION_DAYS,
         "retained_until_at": retained_until(client.history, number),

@@ -70,7 +70,7 @@ def cancel(session: Session, number: int) -> None:
     client.history.refresh()
     lifecycle.advance(client, number)
     job = client.escrow.job(number)
-    if not job.ended_at and not job.cancelled_at:
+    if not job.ended_at and not job.canceled_at:
         client.settlements.cancel(number)
         job = client.escrow.job(number)
     if job.ended_at:

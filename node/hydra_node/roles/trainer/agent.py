@@ -99,10 +99,10 @@ class JobEarnings:
 
     def raise_if_banned(self) -> None:
         if self.is_banned:
-            offence = self.statement.offence or "failed an audit"
+            offense = self.statement.offense or "failed an audit"
             unstake = self._client.command("unstake")
             raise BannedError(
-                f"{self._client.address} was banned from job {self._job_id} and slashed: it {offence}",
+                f"{self._client.address} was banned from job {self._job_id} and slashed: it {offense}",
                 remedy=f"check this machine's hardware; withdraw the remaining stake with: {unstake}",
             )
 
@@ -206,8 +206,8 @@ class Trainer:
         async with self._joined(), self._online():
             while await self._wait_until_available():
                 async with self._computing():
-                    # The committee begins each attempt at the head, which is the last step that it has certified.
-                    while await session.wait_for_attempt():
+                    # The committee begins each launch at the head, which is the last step that it has certified.
+                    while await session.wait_for_launch():
                         await session.fetch_checkpoint()
                         # In each step: compute and sign a gradient, reduce it with the swarm, and apply the sum.
                         # The signed step goes into the journal, from which validators fetch and certify it.
@@ -315,7 +315,7 @@ class Trainer:
                 return
 
     def _formation_seconds(self) -> float:
-        """Return how long to wait for the first attempt. Leaving before the draw would hand the lead to who stays."""
+        """Return how long to wait for the first launch. Leaving before the draw would hand the lead to who stays."""
         clock = pace.clock_of(self._client.deployment.chain_id)
         duration = lifecycle.job_state(self._client.history, self._job_id).duration
         return pace.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS

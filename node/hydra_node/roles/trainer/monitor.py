@@ -13,7 +13,7 @@ from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.registration import Enrollment, committee_peers, enrollment_of, seconds_left
+from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
 
 POLL_SECONDS = 1.0
 RETRY_SECONDS = 20.0  # after a job or its result has failed to load
@@ -29,7 +29,7 @@ class JobMonitor:
         head: The committee's moves.
         enrollment: Everyone who joined.
         active: The wallets of the trainers that may work, by peer.
-        admitted: The peers among them that the current attempt takes in.
+        admitted: The peers among them that the current launch takes in.
         validators: The peers of the committee.
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """
@@ -38,7 +38,7 @@ class JobMonitor:
         self.client = client
         self.job_id = job_id
         self.head = Head()
-        self.enrollment = Enrollment()
+        self.enrollment = JoinedTrainers()
         self.active: dict[str, str] = {}
         self.admitted: frozenset[str] = frozenset()
         self.validators: frozenset[str] = frozenset()

@@ -1,4 +1,4 @@
-"""A trainer's work with a swarm: wait for an attempt, return to the head, train, and journal each step."""
+"""A trainer's work with a swarm: wait for a launch, return to the head, train, and journal each step."""
 
 import asyncio
 import contextlib
@@ -26,7 +26,7 @@ from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
-from hydra_node.events import Attempt, FetchingCheckpoint, LowShare, Step, Trained, WorkOmitted
+from hydra_node.events import FetchingCheckpoint, Launch, LowShare, Step, Trained, WorkOmitted
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
@@ -35,7 +35,7 @@ from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.roles.trainer.monitor import JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
-from hydra_node.runner.journal import Activity, Journal, JournalStatus, PeerJournals, protocol_of, serve_journal
+from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_of, serve_journal
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
 
@@ -66,7 +66,7 @@ class GaveUp(Enum):
 
 @dataclass
 class _Participation:
-    """A trainer's time in the swarm of one attempt.
+    """A trainer's time in the swarm of one launch.
 
     Attributes:
         head: The head when it began.
@@ -74,7 +74,7 @@ class _Participation:
         is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
         has_successors: Whether the swarm went on without this trainer. It is set when `swarm` is released.
         checkpoint: The state at the head with its place in the log, until the swarm takes it over.
-        state_digest: The digest of the workload's state, if that is the attempt's first.
+        state_digest: The digest of the workload's state, if that is the launch's first.
         records: The digest of each uncertified step.
         committed_at: The monotonic time of each.
     """
@@ -142,7 +142,7 @@ class TrainingSession:
 
     @contextlib.asynccontextmanager
     async def loaded(self, worker: WorkerOptions) -> AsyncIterator[None]:
-        """Open the job in its sandbox, and offer to take part in attempts while the context is active."""
+        """Open the job in its sandbox, and offer to take part in launches while the context is active."""
         self._samples_per_s *= worker.cpu_limit / self._loaded_under.cpu_limit  # the owner may have changed it
         self._grace = grace_seconds(self._spec, self._samples_per_s)
         self._loaded_under = worker
@@ -172,16 +172,16 @@ class TrainingSession:
         part.swarm = part.checkpoint = None
         part.is_active = False
 
-    async def wait_for_attempt(self) -> bool:
-        """Wait until the committee has begun an attempt that admits this trainer. Return False if it may not train."""
+    async def wait_for_launch(self) -> bool:
+        """Wait until the committee has begun a launch that admits this trainer. Return False if it may not train."""
         monitor = self._monitor
         await monitor.until(lambda: self._host.peer_id in monitor.admitted or not self.may_train)
         if not self.may_train:
             return False
         head = monitor.head
-        if head.attempt != self._part.head.attempt:
-            text = f"job {monitor.job_id}: attempt {head.attempt} continues after {self._count(head.step)}"
-            monitor.report(Attempt(text if head.attempt > 1 else "", attempt=head.attempt, steps=head.step))
+        if head.launch != self._part.head.launch:
+            text = f"job {monitor.job_id}: launch {head.launch} continues after {self._count(head.step)}"
+            monitor.report(Launch(text if head.launch > 1 else "", launch=head.launch, steps=head.step))
         is_founding = head.step == head.first_step and monitor.client.address in head.roster
         self._part = _Participation(head, head.step, is_founding, is_active=True)
         return True
@@ -238,8 +238,8 @@ class TrainingSession:
             self._workload.omitted = 0
         elif not self._is_on_rival_branch():
             return
-        next_attempt = self._monitor.until(lambda: self._has_restarted() or not self.may_train)
-        await race(next_attempt, asyncio.sleep(self._pause_seconds))
+        next_launch = self._monitor.until(lambda: self._has_restarted() or not self.may_train)
+        await race(next_launch, asyncio.sleep(self._pause_seconds))
         self._pause_seconds *= 2
 
     async def hand_over(self) -> bool:
@@ -324,7 +324,7 @@ class TrainingSession:
     def _build_swarm(self, head: Head) -> Collective:
         spec = self._spec
         monitor = self._monitor
-        self._workload.swarm = swarm_id(monitor.client, monitor.job_id, head.attempt)
+        self._workload.swarm = swarm_id(monitor.client, monitor.job_id, head.launch)
         return Collective(
             self._host.node,
             self._host.identity,
@@ -345,13 +345,13 @@ class TrainingSession:
             has_state=bool(part.state_digest),
         )
         part.checkpoint = None  # it is several times the model's size
-        with contextlib.suppress(EjectedError):  # the monitor sees the reason too, and ends this attempt
+        with contextlib.suppress(EjectedError):  # the monitor sees the reason too, and ends this launch
             await running
         part.is_active = False
 
     def _record(self, part: _Participation, swarm: Collective, committed: CommittedStep, state: TrainState) -> None:
         """Write a step to the journal. Runs in the worker thread; training continues if the disk is full."""
-        if part.head.attempt != self._part.head.attempt:
+        if part.head.launch != self._part.head.launch:
             return
         head = self._monitor.head
         uncertified = {step: digest for step, digest in part.records.items() if step >= head.step - 1}
@@ -360,7 +360,7 @@ class TrainingSession:
         part.committed_at = {step: part.committed_at.get(step, now) for step in part.records}
         try:
             entry = Entry(committed.record, committed.commit_proof, committed.result)
-            self._journal.add_step(part.head.attempt, swarm.lineage, entry)
+            self._journal.add_step(part.head.launch, swarm.lineage, entry)
             part.steps = state.step
             self._journal.checkpoint(state, head.step, self._segment_steps)
         except OSError as error:
@@ -378,17 +378,17 @@ class TrainingSession:
         role = part.swarm.role if part.swarm is not None else MemberRole.FORMING
         has_swarm = role is MemberRole.MEMBER or (role is MemberRole.FORMING and part.is_founding)
         if self._loaded is None:
-            activity = Activity.SERVING
+            activity = PeerActivity.SERVING
         elif part.is_active and has_swarm:
-            activity = Activity.TRAINING
+            activity = PeerActivity.TRAINING
         else:
-            activity = Activity.WAITING
-        return JournalStatus(activity, part.head.attempt, part.steps)
+            activity = PeerActivity.WAITING
+        return JournalStatus(activity, part.head.launch, part.steps)
 
     def _observe(self, log: metrics.Metrics, step: StepReport) -> None:
         report = self._monitor.report
         self.credited = step.credited
-        fields: dict[str, Any] = metrics.step_metrics(step) | {"attempt": self._part.head.attempt}
+        fields: dict[str, Any] = metrics.step_metrics(step) | {"launch": self._part.head.launch}
         log.write(fields)
         report(Step("", **fields))
         notice = self._low_share.observe(step.shares, step.contributors)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from hydra_node.system.processes import python_command
 from hydra_node.system.sandbox import landlock, seccomp
-from hydra_node.system.sandbox.landlock import Access, Rules
+from hydra_node.system.sandbox.landlock import FileAccess, Rules
 
 PACKAGES = {"hydra_node", "hydra_validator", "peft", "sitecustomize", "torch", "transformers"}
 """What a child can import even from outside site-packages, as after `pip install --editable`."""
@@ -132,9 +132,9 @@ def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[st
     if not is_confined:
         return command, environment
 
-    rules = [*_system_rules(grant.reach), *_code_rules(modules), (str(scratch), Access.WRITE)]
+    rules = [*_system_rules(grant.reach), *_code_rules(modules), (str(scratch), FileAccess.WRITE)]
     if grant.folder is not None:
-        rules.append((str(grant.folder.absolute()), Access.WRITE))
+        rules.append((str(grant.folder.absolute()), FileAccess.WRITE))
     environment |= {
         "HYDRA_LANDLOCK_RULES": json.dumps(rules),
         "HOME": str(scratch),
@@ -151,10 +151,10 @@ def _is_linux() -> bool:
 
 
 def _system_rules(reach: Reach) -> Rules:
-    groups = [(_SYSTEM_FILES, Access.READ), (_LOADERS, Access.RUN), ("dev/null", Access.DEVICE)]
+    groups = [(_SYSTEM_FILES, FileAccess.READ), (_LOADERS, FileAccess.RUN), ("dev/null", FileAccess.DEVICE)]
     if reach is Reach.OPENCL:
-        groups += [(_DRIVER_FILES, Access.READ), (_LINKERS, Access.RUN), (_DRIVER_DEVICES, Access.DEVICE)]
-        groups += [("dev/dri", Access.READ_DIR)]
+        groups += [(_DRIVER_FILES, FileAccess.READ), (_LINKERS, FileAccess.RUN), (_DRIVER_DEVICES, FileAccess.DEVICE)]
+        groups += [("dev/dri", FileAccess.READ_DIR)]
     rules: Rules = []
     for patterns, access in groups:
         for pattern in patterns.split():
@@ -182,9 +182,9 @@ def _code_rules(modules: Sequence[str]) -> Rules:
         else:
             packages.update(_installed_in(entry))
     return [
-        (python_command()[0], Access.RUN),
-        *((str(path), Access.READ) for path in (*readable, *packages)),
-        *{(str(path.parent), Access.READ_DIR) for path in packages if path.parent.is_dir()},  # an import lists it
+        (python_command()[0], FileAccess.RUN),
+        *((str(path), FileAccess.READ) for path in (*readable, *packages)),
+        *{(str(path.parent), FileAccess.READ_DIR) for path in packages if path.parent.is_dir()},  # an import lists it
     ]
 
 

@@ -26,7 +26,7 @@ _CAPABILITY_VERSION = 0x20080522
 _CAP_DAC_OVERRIDE = 1 << 1
 
 
-class Access(IntFlag):
+class FileAccess(IntFlag):
     """What a process may do with a file, or with everything under a folder.
 
     The rights to make links, pipes and devices are left out on purpose. A validator serves a folder of its sandbox to
@@ -51,8 +51,8 @@ class Access(IntFlag):
     DEVICE = READ | WRITE_FILE | TRUNCATE | IOCTL_DEV
 
 
-_APPLIES_TO_FILES = Access.RUN | Access.WRITE_FILE | Access.TRUNCATE | Access.IOCTL_DEV
-Rules = list[tuple[str, Access]]
+_APPLIES_TO_FILES = FileAccess.RUN | FileAccess.WRITE_FILE | FileAccess.TRUNCATE | FileAccess.IOCTL_DEV
+Rules = list[tuple[str, FileAccess]]
 
 
 def version() -> int:

@@ -56,7 +56,7 @@ class LimitExceededError(CouldNotCheckError):
     """A sandbox was killed because of its time or its memory."""
 
 
-class Clock(Enum):
+class TimeBasis(Enum):
     """What a limit on time counts."""
 
     WALL = auto()
@@ -69,7 +69,7 @@ class CallLimits(NamedTuple):
 
     seconds: float
     memory: int
-    clock: Clock = Clock.WALL
+    clock: TimeBasis = TimeBasis.WALL
 
 
 class _Setup(NamedTuple):
@@ -87,7 +87,7 @@ class _Setup(NamedTuple):
         return cls(grant, confinement.inherited_environment(grant.reach), inode)
 
 
-class Child:
+class SandboxProcess:
     """One running sandbox process, for blocking code. Create it with `start`, and end it with `kill`.
 
     Attributes:
@@ -204,7 +204,7 @@ class Child:
             if cpu_started is None:  # not what the child has reported, since under Wine the two clocks differ
                 cpu_started = self._user_seconds()
             earlier = seconds
-            seconds = now - started if limits.clock is Clock.WALL else self._user_seconds() - cpu_started
+            seconds = now - started if limits.clock is TimeBasis.WALL else self._user_seconds() - cpu_started
             # Counted in checks, which a sleeping machine does not make.
             stuck_seconds = stuck_seconds + POLL_SECONDS if seconds == earlier else 0.0
             failure = self._failure(limits, seconds, stuck_seconds)
@@ -214,7 +214,7 @@ class Child:
 
     def _failure(self, limits: CallLimits, seconds: float, stuck_seconds: float) -> CouldNotCheckError | None:
         if seconds > limits.seconds:
-            unit = "s" if limits.clock is Clock.WALL else "s of CPU time"
+            unit = "s" if limits.clock is TimeBasis.WALL else "s of CPU time"
             return LimitExceededError(f"it took more than {limits.seconds:,.0f} {unit}")
         # Not a limit on allocations: a decoder might report a failed one as a malformed input.
         if self.memory() > limits.memory:
@@ -235,7 +235,7 @@ class Child:
         bound = inspect.signature(call.func).bind(*call.args, **call.keywords)
         given: wire.Arrays = []
         arguments = {parameter: wire.encode(value, given) for parameter, value in bound.arguments.items()}
-        wall_seconds = limits.seconds if limits.clock is Clock.WALL else None
+        wall_seconds = limits.seconds if limits.clock is TimeBasis.WALL else None
         try:
             wire.send(self.process.stdin, wire.Request(name, arguments, wall_seconds), given)
             reply, returned = self._serve_until_reply(limits)
@@ -277,7 +277,7 @@ class Child:
             return wire.Raised.of(error)
 
 
-_idle: dict[Child, threading.Timer] = {}
+_idle: dict[SandboxProcess, threading.Timer] = {}
 """Children that have never failed. They are used again for the same grant, because imports take seconds."""
 
 
@@ -289,7 +289,7 @@ class Sandbox:
 
     def __init__(self, grant: Grant = NOTHING) -> None:
         self._grant = grant
-        self._child: Child | None = None
+        self._child: SandboxProcess | None = None
         self._turn = asyncio.Lock()
 
     async def call(self, call: partial[T], limits: CallLimits) -> T:
@@ -338,7 +338,7 @@ class Sandbox:
 def start_in_advance(grant: Grant, *modules: str) -> None:
     """Have a child import `modules` while the caller fetches its input. Does nothing if a child is already idle."""
     if not _idle:
-        _keep_idle(Child.start(grant, *modules))
+        _keep_idle(SandboxProcess.start(grant, *modules))
 
 
 def call_once(call: partial[T], limits: CallLimits, grant: Grant = NOTHING) -> T:
@@ -365,7 +365,7 @@ def _starting() -> Iterator[None]:
         raise CouldNotCheckError(f"its process could not start ({error.strerror})", remedy=remedy) from error
 
 
-def _keep_idle(child: Child) -> None:
+def _keep_idle(child: SandboxProcess) -> None:
     """Keep a child for the next caller, but not for long: it may still hold the model of a job that has ended."""
 
     def expire() -> None:
@@ -382,7 +382,7 @@ def _keep_idle(child: Child) -> None:
             each.kill()
 
 
-def _take_idle(child: Child) -> bool:
+def _take_idle(child: SandboxProcess) -> bool:
     """Return whether the caller now owns a child. Of a timer and a caller that race for it, only one does."""
     timer = _idle.pop(child, None)
     if timer is not None:
@@ -390,7 +390,7 @@ def _take_idle(child: Child) -> bool:
     return timer is not None
 
 
-def _obtain_child(grant: Grant, call: partial[T]) -> Child:
+def _obtain_child(grant: Grant, call: partial[T]) -> SandboxProcess:
     setup = _Setup.of(grant)
     for child in reversed(list(_idle)):
         if child.setup != setup or not _take_idle(child):
@@ -398,4 +398,4 @@ def _obtain_child(grant: Grant, call: partial[T]) -> Child:
         if child.process.poll() is None:
             return child
         child.kill()
-    return Child.start(grant, call.func.__module__)
+    return SandboxProcess.start(grant, call.func.__module__)

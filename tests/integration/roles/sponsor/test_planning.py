@@ -430,7 +430,7 @@ def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
     rows, schema = [{"country": "Ecuador"}, {"country": "Chile"}], items.Schema("u1", (8,), 1, 2)
     found = [items.Item(records.encode(columns, row), label) for label, row in enumerate(rows)] * 10
     entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(20)))
-    cid = save(ipfs, Manifest(schema=schema, columns=columns, licence="", rule="", entries=(entry,)))
+    cid = save(ipfs, Manifest(schema=schema, columns=columns, license="", rule="", entries=(entry,)))
     options = TrainingOptions(lr=0.05)
     spec = planner.store(ipfs, planner.draft(ipfs, "mlp", cid, options, print), options)
     export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")

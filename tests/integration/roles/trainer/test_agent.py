@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from hydra_node.chain.bindings.events import Certified, JobOpened, TrainerLeft
-from hydra_node.chain.bindings.structs import Attempt
+from hydra_node.chain.bindings.structs import Launch
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine.baseline import train_single
@@ -91,7 +91,7 @@ async def test_a_convicted_trainer_is_expelled_and_banned_and_training_continues
         for trainer in trainers:
             done = await trainer.wait_for(is_("done"))
             last = trainer.steps()[-1]
-            assert (last["step"], last["peers"], last["attempt"]) == (59, 2, 2)
+            assert (last["step"], last["peers"], last["launch"]) == (59, 2, 2)
             assert done["claimed_wei"] == last["credited"] * rate_of(spec)
         assert (await cheat.wait_for(is_("failed")))["error"] == "BannedError"
         assert await cheat.end() == 2
@@ -184,7 +184,7 @@ async def test_trainers_pause_and_leave_without_losing_a_step(tmp_path: Path) ->
         await stays.end()
 
         head = await asyncio.to_thread(world.head, job)
-        assert head.attempt == 1
+        assert head.launch == 1
         assert head.step == stays.steps()[-1]["step"] + 1, "the last member left before its steps were certified"
         for account in (A, B):
             assert "was never retrieved" not in (tmp_path / f"trainer-{account}" / "errors.log").read_text()
@@ -219,7 +219,7 @@ async def test_a_follower_stops_two_segments_ahead_and_leaves_if_nothing_is_cert
         await asyncio.to_thread(form_committee, committee, job)
         follower = await world.train(A, patience=(15, 3))
         await follower.wait_for(is_("joined"))
-        await asyncio.to_thread(make_move, committee, job, Attempt([wallet(A).address], [], 0))
+        await asyncio.to_thread(make_move, committee, job, Launch([wallet(A).address], [], 0))
         await follower.wait_for(is_("left"))
         await follower.wait_for(is_("awaiting_settlement"))
         await seen(world, TrainerLeft, trainer=wallet(A).address)

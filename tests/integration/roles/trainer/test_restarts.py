@@ -38,18 +38,18 @@ ENDLESS = 100_000
 RECORD_BYTES = 4096  # that a step's file has beside its result, with two trainers
 
 
-async def work_in(trainer: TrainerProcess, attempt: int) -> int:
-    """Wait until a segment of an attempt must have been certified, and return the step at which the attempt began."""
-    began = await trainer.wait_for(lambda event: event["event"] == "attempt" and event["attempt"] == attempt)
+async def work_in(trainer: TrainerProcess, launch: int) -> int:
+    """Wait until a segment of a launch must have been certified, and return the step at which the launch began."""
+    began = await trainer.wait_for(lambda event: event["event"] == "launch" and event["launch"] == launch)
     far_enough = began["steps"] + (LEAD_SEGMENTS + 1) * SEGMENT_STEPS
-    await trainer.wait_for(lambda event: at(far_enough)(event) and event["attempt"] == attempt)
+    await trainer.wait_for(lambda event: at(far_enough)(event) and event["launch"] == launch)
     return int(began["steps"])
 
 
 async def first_common_step(newcomer: TrainerProcess, other: TrainerProcess) -> Event:
     """Wait until a newcomer contributes, check that it reaches the same state as the other, and return that step."""
     step = await newcomer.wait_for(lambda event: event["event"] == "step" and event["loss"] is not None)
-    same = await other.wait_for(lambda event: at(step["step"])(event) and event["attempt"] == step["attempt"])
+    same = await other.wait_for(lambda event: at(step["step"])(event) and event["launch"] == step["launch"])
     assert (same["step"], same["digest"]) == (step["step"], step["digest"])
     return step
 
@@ -90,20 +90,20 @@ async def test_a_minority_crashes_and_rejoins_without_a_restart(tmp_path: Path) 
 
         rejoined = await first_common_step(await world.train(C), first)
         assert rejoined["step"] > last, "the training started anew"
-        assert (await asyncio.to_thread(world.head, job)).attempt == 1
+        assert (await asyncio.to_thread(world.head, job)).launch == 1
 
 
 async def test_a_survivor_continues_from_the_head_and_others_join_it(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         job, (survivor, *majority) = await begin(world, ENDLESS, A, B, C, cpu_limit=0.1)
-        await work_in(survivor, attempt=1)
+        await work_in(survivor, launch=1)
         await asyncio.gather(*(trainer.kill() for trainer in majority))
         certified = (await asyncio.to_thread(world.head, job)).step
-        assert await work_in(survivor, attempt=2) >= certified >= SEGMENT_STEPS
+        assert await work_in(survivor, launch=2) >= certified >= SEGMENT_STEPS
         assert (await asyncio.to_thread(world.head, job)).roster == (wallet(A).address,)
 
         late = await world.train(D, cpu_limit=0.1)
-        assert (await first_common_step(late, survivor))["attempt"] == 2
+        assert (await first_common_step(late, survivor))["launch"] == 2
 
         # One of two is no minority. The swarm resumes if it returns before the committee restarts.
         await late.kill()
@@ -117,11 +117,11 @@ async def test_whoever_returns_finishes_the_job_and_all_certified_work_is_paid(t
     async with World.start(tmp_path) as world:
         job, trainers = await begin(world, steps, A, B, cpu_limit=0.1)
         journals = {account: tmp_path / f"trainer-{account}" / f"job-{job}" / "journal" for account in (A, B)}
-        await work_in(trainers[0], attempt=1)
+        await work_in(trainers[0], launch=1)
         await asyncio.gather(*(trainer.kill() for trainer in trainers))
 
         with_journal = await world.train(A, cpu_limit=0.1)
-        second = await work_in(with_journal, attempt=2)
+        second = await work_in(with_journal, launch=2)
         await with_journal.kill()
         assert with_journal.steps()[0]["step"] == second >= SEGMENT_STEPS
         assert not any(map(is_("fetching_checkpoint"), with_journal.events))

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.core.record import Commitment, StepRecord, View
+from hydra_node.allreduce.core.record import Commitment, MembershipView, StepRecord
 from hydra_node.allreduce.options import Options
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.vectors import MAX_CHUNKS
@@ -71,7 +71,7 @@ def test_the_largest_message_fits(message: msg.Message) -> None:
 
 @pytest.mark.parametrize("message", [LARGEST[0], LARGEST[3]], ids=["Plan", "Accept"])
 def test_aliases_halve_a_broadcast_and_lose_nothing(message: msg.Plan | msg.Accept) -> None:
-    view = View(1, ("7", *MEMBERS[1:]), ())
+    view = MembershipView(1, ("7", *MEMBERS[1:]), ())
     short = msg.shorten_ids(message, view)
     assert msg.expand_ids(short, view) == message
     assert len(msgspec.msgpack.encode(short)) < len(msgspec.msgpack.encode(message)) / 2

@@ -10,7 +10,7 @@ from hydra_node.allreduce.core.commit_proof import CommitProof
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry, Log
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
-from hydra_node.allreduce.core.record import Record, StepRecord, View, ViewRecord
+from hydra_node.allreduce.core.record import MembershipView, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.errors import InvalidCommitProofError, InvalidRecordError
 from hydra_node.allreduce.tensor.vectors import raw, vector_digest
 from hydra_node.p2p.identity import Identity
@@ -108,9 +108,15 @@ def test_genesis_with_forged_signatures_is_rejected() -> None:
 
 
 @pytest.mark.parametrize(
-    "view", [View(1, (), ()), View(1, (NAMES[0], NAMES[0]), (1, 1)), View(1, NAMES[:2], (1,)), View(2, NAMES, (1,) * 4)]
+    "view",
+    [
+        MembershipView(1, (), ()),
+        MembershipView(1, (NAMES[0], NAMES[0]), (1, 1)),
+        MembershipView(1, NAMES[:2], (1,)),
+        MembershipView(2, NAMES, (1,) * 4),
+    ],
 )
-def test_malformed_genesis_is_rejected(view: View) -> None:
+def test_malformed_genesis_is_rejected(view: MembershipView) -> None:
     record = msgspec.structs.replace(first().record, next=view)
     with pytest.raises(InvalidRecordError):
         Log(SWARM, KEYS, 10**6, Entry(record, prove(record, tuple(set(view.members)))), TRUSTED_PEERS)
@@ -118,7 +124,11 @@ def test_malformed_genesis_is_rejected(view: View) -> None:
 
 def test_malformed_view_change_is_rejected() -> None:
     log = new_log()
-    for view in (View(2, (), ()), View(2, NAMES[:2], (1,)), View(2, (NAMES[0],) * 2, (1, 1))):
+    for view in (
+        MembershipView(2, (), ()),
+        MembershipView(2, NAMES[:2], (1,)),
+        MembershipView(2, (NAMES[0],) * 2, (1, 1)),
+    ):
         change = ViewRecord(
             swarm=SWARM, height=1, view=1, attempt=0, step=0, next=view, removed={}, previous_digest=log.head
         )
@@ -146,7 +156,7 @@ def test_result_digest_mismatch_is_rejected() -> None:
 def test_proof_rebuilds_the_log_at_a_commit_point() -> None:
     log = new_log()
     grow(log)
-    view = View(2, NAMES, (1, 1, 1, 1))
+    view = MembershipView(2, NAMES, (1, 1, 1, 1))
     change = ViewRecord(
         swarm=SWARM, height=log.height, view=1, attempt=0, step=1, next=view, removed={}, previous_digest=log.head
     )

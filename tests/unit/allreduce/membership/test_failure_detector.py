@@ -2,11 +2,11 @@
 
 from types import SimpleNamespace
 
-from hydra_node.allreduce.core.record import View
+from hydra_node.allreduce.core.record import MembershipView
 from hydra_node.allreduce.membership.failure_detector import FailureDetector
 from hydra_node.allreduce.options import Options
 
-VIEW = View(2, ("leader", "newcomer"), (1, 2))
+VIEW = MembershipView(2, ("leader", "newcomer"), (1, 2))
 
 
 def silent_for(seconds: int) -> tuple[FailureDetector, SimpleNamespace]:
@@ -46,12 +46,12 @@ def test_long_partition_does_not_inflate_the_timeout() -> None:
 
 def test_rejoined_member_gets_the_default_timeout() -> None:
     failure_detector, context = silent_for(0)
-    failure_detector.enter(View(3, ("newcomer",), (2,)), 1.0)
+    failure_detector.enter(MembershipView(3, ("newcomer",), (2,)), 1.0)
     for half in range(2, 18):
         failure_detector.advance_clock(half / 2)
         if half % 6 == 0:
             failure_detector.observe("leader", half / 2)
-    failure_detector.enter(View(4, ("newcomer", "leader"), (2, 3)), 9.0)
+    failure_detector.enter(MembershipView(4, ("newcomer", "leader"), (2, 3)), 9.0)
     for half in range(18, 23):
         failure_detector.advance_clock(half / 2)
         failure_detector.observe("leader", half / 2)

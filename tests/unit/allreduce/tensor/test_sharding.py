@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from hydra_node.allreduce.core.record import are_valid_owners
 from hydra_node.allreduce.core.upload import Upload
-from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, Assignment, LinkSpeeds
+from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds, ShardAssignment
 
 
 def measured(*paces: float) -> LinkSpeeds:
@@ -15,7 +15,7 @@ def measured(*paces: float) -> LinkSpeeds:
     return speeds
 
 
-def assign(speeds: LinkSpeeds, count: int) -> Assignment:
+def assign(speeds: LinkSpeeds, count: int) -> ShardAssignment:
     return speeds.assign([str(index) for index in range(count)], count)
 
 

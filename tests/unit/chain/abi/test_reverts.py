@@ -38,7 +38,7 @@ def test_every_custom_error_has_a_message(error) -> None:
 
 
 def test_roles_amounts_and_times_are_formatted() -> None:
-    error = decode_revert("StakeManager.withdraw", data_of("StillThawing", 1, ACCOUNT, 1_800_000_000))
+    error = decode_revert("StakeManager.withdraw", data_of("StillUnbonding", 1, ACCOUNT, 1_800_000_000))
     assert error.error_args["role"] is Role.TRAINER
     assert str(error).endswith(f"the trainer stake can be withdrawn from {format_timestamp(1_800_000_000)}")
     short = decode_revert("StakeManager.requestWithdraw", data_of("InsufficientStake", 0, ACCOUNT, 10**18, 2 * 10**18))

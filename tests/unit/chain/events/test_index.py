@@ -7,12 +7,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.chain.bindings.events import TrainerJoined, TrainerLeft
-from hydra_node.chain.events.base import Event, JobEvent
+from hydra_node.chain.events.base import ContractEvent, JobEvent
 from hydra_node.chain.events.index import EventIndex, Fold
 from tests.support.events import FakeHistory, make_event
 
 KINDS = (TrainerJoined, TrainerLeft)
-COLLECT: Fold[tuple[Event, ...]] = Fold(KINDS, (), lambda state, new: (*state, *new))
+COLLECT: Fold[tuple[ContractEvent, ...]] = Fold(KINDS, (), lambda state, new: (*state, *new))
 
 additions = st.lists(st.tuples(st.sampled_from(KINDS), st.integers(1, 2)), max_size=5)
 
@@ -36,7 +36,7 @@ def test_queries_follow_reorgs(polls: list[tuple[int, list[tuple[type[JobEvent],
         assert index.find(TrainerJoined, final=final, job_id=1) == joins
         assert index.fold(COLLECT, final=final, job_id=1) == tuple(visible)
 
-        before = make_event(Event, block=stop)
+        before = make_event(ContractEvent, block=stop)
         earlier = tuple(each for each in visible if each.block < stop)
         last_join = next((each for each in reversed(joins) if each.block < stop), None)
         assert index.fold(COLLECT, before=before, final=final, job_id=1) == earlier
@@ -44,9 +44,9 @@ def test_queries_follow_reorgs(polls: list[tuple[int, list[tuple[type[JobEvent],
 
 
 def test_threads_and_a_short_reorg_fold_each_event_once() -> None:
-    folded: list[Event] = []
+    folded: list[ContractEvent] = []
 
-    def count(total: int, new: Sequence[Event]) -> int:
+    def count(total: int, new: Sequence[ContractEvent]) -> int:
         folded.extend(new)
         return total + len(new)
 

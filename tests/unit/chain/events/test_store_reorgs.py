@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.events.store import EventStore
 
@@ -88,9 +88,9 @@ class Chain:
             end = min(to_block, start + self.chunk - 1)
             yield LogRange(start, end, self.records(start, end))
 
-    def event(self, record: LogRecord) -> Event:
+    def event(self, record: LogRecord) -> ContractEvent:
         raw = record.raw
-        return Event(
+        return ContractEvent(
             block=int(raw["blockNumber"], 16),
             block_hash=bytes.fromhex(raw["blockHash"][2:]),
             tx_hash=b"",
@@ -105,7 +105,7 @@ def record_hash(record: LogRecord) -> bytes:
 
 
 def held(store: EventStore, *, final: bool = False) -> list[bytes]:
-    events = store.find(Event, final=True) if final else store.all()
+    events = store.find(ContractEvent, final=True) if final else store.all()
     return [event.block_hash + event.log_index.to_bytes(1, "big") for event in events]
 
 
@@ -203,8 +203,8 @@ def test_final_events_require_confirmations() -> None:
     store.refresh()
     assert held(store) == chain.events()
     assert held(store, final=True) == chain.events(chain.head() - 3)
-    assert len(store.find(Event, final=True, timestamp=7)) == 1
-    assert store.find(Event, final=True, timestamp=8) == []
+    assert len(store.find(ContractEvent, final=True, timestamp=7)) == 1
+    assert store.find(ContractEvent, final=True, timestamp=8) == []
 
 
 def test_interrupted_sync_resumes(tmp_path: Path) -> None:

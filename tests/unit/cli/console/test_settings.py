@@ -75,7 +75,7 @@ def test_paths_are_made_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("colour", "red"),
+        ("color", "red"),
         ("deployment", "absent.json"),
         pytest.param("deployment", __file__, id="no-deployment"),
         ("password_file", "absent"),
@@ -94,7 +94,7 @@ def test_invalid_setting_is_rejected(name: str, value: str) -> None:
     assert settings.saved() == {}
 
 
-@pytest.mark.parametrize("text", ["wallet = ", "wallet = 3", 'colour = "red"'])
+@pytest.mark.parametrize("text", ["wallet = ", "wallet = 3", 'color = "red"'])
 def test_invalid_file_is_rejected(text: str) -> None:
     settings.config_file().write_text(text)
     with pytest.raises(InvalidConfigError):

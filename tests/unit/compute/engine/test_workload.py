@@ -250,7 +250,7 @@ async def test_resuming_from_an_earlier_state_repeats_its_steps(make: Make) -> N
 
 async def test_the_attachment_has_the_loss_and_differs_by_signer_and_swarm(make: Make) -> None:
     first, other_peer, other_swarm = make("a"), make("b"), make("a")
-    other_swarm.swarm = b"the next attempt"
+    other_swarm.swarm = b"the next launch"
     given = [await workload.contribute(0, ((0, 30),)) for workload in (first, other_peer, other_swarm)]
     assert len({each.vector.tobytes() for each in given}) == 1
     assert len({each.attachment for each in given}) == 3

@@ -174,8 +174,8 @@ def test_dropout_masks_are_unbiased_and_independent(probability):
     rows = np.concatenate(list(masks([0, 1, 2], probability).values()))
     np.testing.assert_allclose((rows == 0).mean(1), probability, atol=0.015)
     np.testing.assert_allclose(rows.mean(1), 1, atol=0.02)
-    with_neighbours = np.concatenate([rows, np.roll(rows, 1, axis=1)])
-    np.testing.assert_allclose(np.corrcoef(with_neighbours), np.eye(12), atol=0.03)
+    with_neighbors = np.concatenate([rows, np.roll(rows, 1, axis=1)])
+    np.testing.assert_allclose(np.corrcoef(with_neighbors), np.eye(12), atol=0.03)
 
 
 @pytest.mark.parametrize(

@@ -24,14 +24,14 @@ from hydra_node.chain.bindings.events import (
     Withdrawn,
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from tests.support.events import make_event
 
 SPONSOR, WORKER, ESCROW, STAKES = (f"0x{n:040x}" for n in range(1, 5))
 NAMES = {SPONSOR: "sponsor", WORKER: "worker"}
 
 
-def sample_events() -> list[Event]:
+def sample_events() -> list[ContractEvent]:
     terms = CampaignTerms(1, 1, 64, bond=7, max_total_items=64, stranger_fee=1, invited_only=False)
     return [
         make_event(Transfer, from_=accounting.ZERO_ADDRESS, to=SPONSOR, value=1000),
@@ -57,7 +57,7 @@ def sample_events() -> list[Event]:
     ]
 
 
-def report(events: list[Event], held: dict[str, int], supply: int = 1000) -> dict[str, Any]:
+def report(events: list[ContractEvent], held: dict[str, int], supply: int = 1000) -> dict[str, Any]:
     return accounting.to_report(accounting.accounts(events, lambda a: NAMES[a]), held, supply, events)
 
 

@@ -28,7 +28,7 @@ def test_a_pipe_gets_milestones_and_every_tenth_step() -> None:
     console = Console(force_terminal=False)
     with console.capture() as told, Screen(console) as screen:
         screen.event("a", {"event": "joined"})
-        screen.event("a", {"event": "attempt"})
+        screen.event("a", {"event": "launch"})
         for step in range(12):
             screen.event("a", {"event": "step", "step": step})
             screen.event("b", {"event": "step", "step": step})

@@ -23,7 +23,7 @@ POLICY = CampaignPolicy(
     title="digits",
     item_schema=ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10),
     reference="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
-    licences=("CC0-1.0", "MIT"),
+    licenses=("CC0-1.0", "MIT"),
     consent="it is mine",
     max_items=25,
 )
@@ -45,7 +45,7 @@ def test_policy_hash_mismatch_is_rejected() -> None:
     ("change", "named"),
     [
         ({"max_items": 0}, "max_items"),
-        ({"licences": []}, "licences"),
+        ({"licenses": []}, "licenses"),
         ({"price_wei": 0}, "price_wei"),
         ({"wants": [{"conditions": [{"subject": "class", "comparison": "=", "value": "10"}]}]}, "class=10"),
         ({"wants": [{"conditions": []}]}, "wants.0.conditions"),
@@ -77,12 +77,12 @@ def save(path: Path, count: int = 20, side: int = 2, label: int = 1) -> Path:
     return path
 
 
-def test_a_submission_commits_to_its_items_licence_and_consent(tmp_path: Path) -> None:
+def test_a_submission_commits_to_its_items_license_and_consent(tmp_path: Path) -> None:
     prepared = prepare(POLICY, save(tmp_path / "d.npz"), "MIT")
     payload = items.unpack(prepared.payload)
     assert prepared.item_count == len(payload.items) == 20
     assert prepared.items_root == merkle.root([items.item_hash(item) for item in payload.items])
-    assert prepared.licence_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").licence_hash
+    assert prepared.license_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").license_hash
 
 
 def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:

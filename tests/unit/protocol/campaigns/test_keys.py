@@ -19,7 +19,7 @@ from hydra_node.chain.bindings.events import (
     WeightChanged,
 )
 from hydra_node.chain.enums import State
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
@@ -27,7 +27,7 @@ from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns import keys
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.keys import Access, get_access, is_revoked
+from hydra_node.protocol.campaigns.keys import ItemAccess, get_access, is_revoked
 from tests.support.events import FakeHistory, make_event
 
 PAYLOAD = Cid.of(Multicodec.RAW, b"payload")
@@ -37,21 +37,21 @@ ROOT = b"r" * 32
 NOTICE_END = 130
 
 
-def job(state: State) -> Event:
+def job(state: State) -> ContractEvent:
     times = {"started_at": int(state > State.FORMING), "ended_at": 100 * (state > State.ACTIVE), "notice_seconds": 30}
     return make_event(JobUpdated, job_id=1, job=SimpleNamespace(sponsor=SPONSOR, state=state, **times))
 
 
-def drawn(draw: int) -> Event:
+def drawn(draw: int) -> ContractEvent:
     committee = SimpleNamespace(draw=draw)
     return make_event(CommitteeDrawn, job_id=1, committee=committee)
 
 
-def accepted(draw: int, job_id: int = 1) -> Event:
+def accepted(draw: int, job_id: int = 1) -> ContractEvent:
     return make_event(Accepted, job_id=job_id, validator=VALIDATOR, draw=draw)
 
 
-def revoked(submission: int, *, deferred: bool) -> Event:
+def revoked(submission: int, *, deferred: bool) -> ContractEvent:
     return make_event(Revoked, job_id=1, submission_id=submission, deferred=deferred)
 
 
@@ -69,21 +69,21 @@ WEIGHTS = [
 @pytest.mark.parametrize(
     ("events", "wallet", "access"),
     [
-        ([], VALIDATOR, Access.NONE),
-        ([accepted(1)], VALIDATOR, Access.ALL),
-        ([accepted(1, job_id=2)], VALIDATOR, Access.NONE),
-        ([accepted(1), job(State.FORMING)], VALIDATOR, Access.NONE),
-        ([accepted(1), drawn(2)], VALIDATOR, Access.NONE),
-        ([], JUROR, Access.NONE),
-        ([JURY], JUROR, Access.ALL),
-        ([JURY], STRANGER, Access.NONE),
-        ([], SPONSOR, Access.NONE),
-        ([job(State.REFUNDED)], SPONSOR, Access.NONE),
-        ([SETTLED], SPONSOR, Access.ACCEPTED),
-        ([SETTLED], STRANGER, Access.NONE),
+        ([], VALIDATOR, ItemAccess.NONE),
+        ([accepted(1)], VALIDATOR, ItemAccess.ALL),
+        ([accepted(1, job_id=2)], VALIDATOR, ItemAccess.NONE),
+        ([accepted(1), job(State.FORMING)], VALIDATOR, ItemAccess.NONE),
+        ([accepted(1), drawn(2)], VALIDATOR, ItemAccess.NONE),
+        ([], JUROR, ItemAccess.NONE),
+        ([JURY], JUROR, ItemAccess.ALL),
+        ([JURY], STRANGER, ItemAccess.NONE),
+        ([], SPONSOR, ItemAccess.NONE),
+        ([job(State.REFUNDED)], SPONSOR, ItemAccess.NONE),
+        ([SETTLED], SPONSOR, ItemAccess.ACCEPTED),
+        ([SETTLED], STRANGER, ItemAccess.NONE),
     ],
 )
-def test_access_follows_the_chain(events: list[Event], wallet: str, access: Access) -> None:
+def test_access_follows_the_chain(events: list[ContractEvent], wallet: str, access: ItemAccess) -> None:
     client: Any = SimpleNamespace(history=FakeHistory(ACTIVE, drawn(1), *WEIGHTS, *events))
     assert get_access(client, 1, wallet) is access
 
@@ -100,7 +100,7 @@ def test_access_follows_the_chain(events: list[Event], wallet: str, access: Acce
         ([COPY, revoked(7, deferred=True), SETTLED], NOTICE_END, True),
     ],
 )
-def test_only_the_owner_revokes_and_not_before_delivery(events: list[Event], now: int, destroyed: bool) -> None:
+def test_only_the_owner_revokes_and_not_before_delivery(events: list[ContractEvent], now: int, destroyed: bool) -> None:
     history: Any = FakeHistory(ACTIVE, REVEALED, *events)
     assert is_revoked(history, KeyRecord(PAYLOAD, 1, Keys(), ROOT), now) == destroyed
 

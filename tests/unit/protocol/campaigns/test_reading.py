@@ -28,7 +28,7 @@ def collected(folder, reference, submission, **choices):
     ipfs = Memory()
     entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
     manifest = campaign_manifest.Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), licence="", rule="", entries=(entry,)
+        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="", rule="", entries=(entry,)
     )
     return sharded.open_dataset(ipfs, campaign_manifest.save(ipfs, manifest))
 

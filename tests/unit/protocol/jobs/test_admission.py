@@ -6,10 +6,10 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned, TrainerJoined, TrainerLeft
-from hydra_node.chain.bindings.structs import Attempt
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.bindings.structs import Launch
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.p2p.identity import Identity
-from hydra_node.protocol.jobs.registration import Enrollment, enrollment, sign_binding, verify_binding
+from hydra_node.protocol.jobs.registration import JoinedTrainers, enrollment, sign_binding, verify_binding
 from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
@@ -21,20 +21,20 @@ def peer() -> Identity:
     return Identity.generate()
 
 
-def bound(identity: Identity, wallet: str, signature: bytes | None = None) -> Event:
+def bound(identity: Identity, wallet: str, signature: bytes | None = None) -> ContractEvent:
     signature = sign_binding(identity, CHAIN, REGISTRY, wallet) if signature is None else signature
     return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
 
 
-def joined(identity: Identity, wallet: str, job: int = 7) -> Event:
+def joined(identity: Identity, wallet: str, job: int = 7) -> ContractEvent:
     return make_event(TrainerJoined, job_id=job, trainer=wallet, peer_key=identity.public_key)
 
 
-def restarted(number: int, *expelled: str) -> Event:
-    return make_event(Restarted, job_id=7, number=number, attempt=Attempt([], list(expelled), 0))
+def restarted(number: int, *expelled: str) -> ContractEvent:
+    return make_event(Restarted, job_id=7, number=number, launch=Launch([], list(expelled), 0))
 
 
-def read(*events: Event) -> Enrollment:
+def read(*events: ContractEvent) -> JoinedTrainers:
     """Return the enrollment, on which a node that polled after every event agrees with one that has just started."""
     polled: Any = FakeHistory()
     for block, event in enumerate(events):
@@ -77,7 +77,7 @@ def test_malformed_keys_and_signatures_are_rejected(peer: Identity) -> None:
 
 
 @pytest.mark.parametrize("verdict", [restarted(1, ALICE), make_event(TrainerBanned, job_id=7, trainer=ALICE)])
-def test_a_convicted_trainer_may_not_work_but_its_wallet_stays_known(peer: Identity, verdict: Event) -> None:
+def test_a_convicted_trainer_may_not_work_but_its_wallet_stays_known(peer: Identity, verdict: ContractEvent) -> None:
     found = read(bound(peer, ALICE), joined(peer, ALICE), verdict)
     assert found.wallets == {peer.peer_id: ALICE}
     assert not found.active()
@@ -111,7 +111,7 @@ def test_a_key_works_for_the_first_of_its_wallets_that_is_liable(peer: Identity)
     assert read(*events, restarted(1), left).wallets == {peer.peer_id: ALICE}
 
 
-def test_the_attempt_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:
+def test_the_launch_during_which_a_trainer_joined_is_recorded(peer: Identity) -> None:
     assert read(restarted(1), restarted(2), bound(peer, ALICE), joined(peer, ALICE)).joined_in == {ALICE: 2}
 
 

@@ -49,7 +49,7 @@ def test_an_early_end_and_false_work_are_reported() -> None:
     def warnings(**fields: Any) -> str:
         return "; ".join(audit_warnings(settlements.SettlementDocument([], **{"steps": 10, **fields}), 10))
 
-    eve = settlements.TrainerStatement("eve", samples=4, offence="signed a false sum")
+    eve = settlements.TrainerStatement("eve", samples=4, offense="signed a false sum")
     assert warnings(trainers=(settlements.TrainerStatement("ann", samples=4),)) == ""
     assert warnings(steps=4) == "the job ended after 4 of 10 steps"
     assert warnings(false_steps=(3, 7)).endswith("after their certification: 3, 7")

@@ -6,7 +6,7 @@ from typing import cast
 from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound, Slashed, Staked, WithdrawRequested
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import Event
+from hydra_node.chain.events.base import ContractEvent
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.rendezvous import announced_peers
@@ -17,16 +17,16 @@ MINIMUM = 100
 HOST = bytes(10) + b"\xff\xff" + bytes([192, 0, 2, 7])
 
 
-def bound(wallet: str, identity: Identity, *, signer: Identity | None = None) -> Event:
+def bound(wallet: str, identity: Identity, *, signer: Identity | None = None) -> ContractEvent:
     signature = sign_binding(signer or identity, CHAIN, REGISTRY, wallet)
     return make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature)
 
 
-def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> Event:
+def announcement(wallet: str, host: bytes = HOST, port: int = 4001) -> ContractEvent:
     return make_event(PeerAnnounced, wallet=wallet, host=host, port=port)
 
 
-def addresses(staked: list[str], *events: Event) -> list[str]:
+def addresses(staked: list[str], *events: ContractEvent) -> list[str]:
     """Return the addresses discovered from these events, as HOST PORT."""
     deposits = [make_event(Staked, role=Role.TRAINER, operator=wallet, amount=MINIMUM) for wallet in staked]
     client = SimpleNamespace(

@@ -11,7 +11,7 @@ from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows
-from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate, Metric, Outcome, Verdict
+from hydra_node.roles.sponsor.jobs.evaluate.results import BaselineComparison, Estimate, Metric, Outcome
 
 
 def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):
@@ -43,13 +43,20 @@ def test_a_gain_and_a_loss_are_found_behind_an_unchanged_total(metric):
     # The two intervals of 50% and 60% overlap, so only a paired test can tell them apart.
     before, after = ([row < right for right in rights for row in range(100)] for rights in ((50, 60, 50), (60, 50, 52)))
     slices = summarize("a" * 100 + "b" * 100 + "c" * 100, after, before, metric)
-    rise, fall = [Verdict.BETTER, Verdict.WORSE][:: 1 if metric is Metric.ACCURACY else -1]
-    assert [each.change.verdict for each in slices] == [Verdict.WITHIN_CHANCE, rise, fall, Verdict.WITHIN_CHANCE]
+    rise, fall = [BaselineComparison.BETTER, BaselineComparison.WORSE][:: 1 if metric is Metric.ACCURACY else -1]
+    assert [each.change.verdict for each in slices] == [
+        BaselineComparison.WITHIN_CHANCE,
+        rise,
+        fall,
+        BaselineComparison.WITHIN_CHANCE,
+    ]
 
 
 def test_one_lucky_class_among_many_is_chance():
-    assert summarize("a" * 6, [1] * 6, [0] * 6)[1].change.verdict is Verdict.BETTER
-    assert summarize("a" * 6 + "bcdefg", [1] * 12, [0] * 6 + [1] * 6)[1].change.verdict is Verdict.WITHIN_CHANCE
+    assert summarize("a" * 6, [1] * 6, [0] * 6)[1].change.verdict is BaselineComparison.BETTER
+    assert (
+        summarize("a" * 6 + "bcdefg", [1] * 12, [0] * 6 + [1] * 6)[1].change.verdict is BaselineComparison.WITHIN_CHANCE
+    )
 
 
 def test_a_large_confusion_matrix_keeps_the_mistakes_and_every_row():

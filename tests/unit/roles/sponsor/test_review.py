@@ -18,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
@@ -35,26 +35,26 @@ def model(tmp_path_factory: pytest.TempPathFactory) -> str:
 
 
 @pytest.fixture
-def ledger(tmp_path: Path) -> Ledger:
-    return Ledger(tmp_path / "reviews" / "ledger")
+def ledger(tmp_path: Path) -> ReviewStore:
+    return ReviewStore(tmp_path / "reviews" / "ledger")
 
 
 def texts(folder: Path, *, sealed: bool = False) -> Delivery:
     return deliver(write_rows(folder / "rows.jsonl", [{"text": each} for each in TEXTS]), "?..x", "..", sealed=sealed)
 
 
-async def screen(delivery: Delivery, ledger: Ledger, model: str) -> str:
+async def screen(delivery: Delivery, ledger: ReviewStore, model: str) -> str:
     events: list[Event] = []
     await Screening(delivery, ledger, model, events.append).run()
     return "\n".join(map(str, events))
 
 
-def kept(delivery: Delivery, ledger: Ledger) -> dict[int, tuple[int, ...]]:
+def kept(delivery: Delivery, ledger: ReviewStore) -> dict[int, tuple[int, ...]]:
     manifest, _ = apply_review(delivery, ledger)
     return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
 
 
-async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, ledger: Ledger, model: str) -> None:
+async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
     delivery = texts(tmp_path)
     assert "English only" in await screen(delivery, ledger, model)
     assert apply_review(delivery, ledger)[1] == {"flagged as hate speech": 1, "flagged as e-mail address": 1}
@@ -76,7 +76,7 @@ async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, led
 
 
 @pytest.mark.slow
-def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: Ledger) -> None:
+def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: ReviewStore) -> None:
     delivery = texts(tmp_path)
     ledger.add_delivery(delivery)
     script = """
@@ -90,7 +90,7 @@ psutil.Process().kill()
     assert kept(delivery, ledger) == {2: (0, 1)}
 
 
-def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: Ledger) -> None:
+def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: ReviewStore) -> None:
     with pytest.raises(HydraError, match="no accepted item 3"):
         Review(texts(tmp_path), ledger).restore(1, [3])
 
@@ -99,13 +99,13 @@ def test_a_malformed_item_has_no_content(tmp_path: Path) -> None:
     assert texts(tmp_path).decode(Item(b"short", 99)) is None
 
 
-def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: Ledger) -> None:
+def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"sold": f"2024-03-{day}", "label": day % 2} for day in range(10, 30)]
     (item,) = Review(deliver(write_rows(tmp_path / "rows.jsonl", rows), "."), ledger).items(1)
     assert display.Cell("sold", "2024-03-10 00:00:00") in display.cells(item.row or {})
 
 
-def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: Ledger, model: str) -> None:
+def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
     delivery = texts(tmp_path, sealed=True)
     asyncio.run(screen(delivery, ledger, model))
     review = Review(delivery, ledger)
@@ -117,7 +117,9 @@ def test_sealed_items_are_shown_but_never_stored(tmp_path: Path, ledger: Ledger,
         review.items(1)
 
 
-async def test_moderation_is_never_skipped_silently_and_runs_once(tmp_path: Path, ledger: Ledger, model: str) -> None:
+async def test_moderation_is_never_skipped_silently_and_runs_once(
+    tmp_path: Path, ledger: ReviewStore, model: str
+) -> None:
     delivery, no_model_here = texts(tmp_path), str(tmp_path / "node")
     with pytest.raises(HydraError, match="config set moderation none"):
         await screen(delivery, ledger, no_model_here)
@@ -129,7 +131,7 @@ async def test_moderation_is_never_skipped_silently_and_runs_once(tmp_path: Path
 
 
 async def test_a_command_and_its_node_load_one_model(
-    tmp_path: Path, ledger: Ledger, model: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ledger: ReviewStore, model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(Moderator, "load", load := MagicMock(wraps=Moderator.load))
     delivery = texts(tmp_path)
@@ -137,7 +139,7 @@ async def test_a_command_and_its_node_load_one_model(
     assert load.call_count == 1 and "WARNING" not in "".join(told)
 
 
-async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: Ledger, model: str) -> None:
+async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
     turns = [("hi", "hello"), (HATEFUL, "hello"), ("hi", HATEFUL)]
     rows = [{"messages": [{"role": "user", "content": a}, {"role": "assistant", "content": b}]} for a, b in turns]
     delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...")
@@ -145,7 +147,7 @@ async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: L
     assert kept(delivery, ledger) == {1: (0,)}
 
 
-async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: Ledger) -> None:
+async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: ReviewStore) -> None:
     rows = [{"size": n / 3, "town": town, "label": n % 2} for n, town in enumerate(["Lima", "ada@gmail.com"] * 20)]
     delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "..")
     await screen(delivery, ledger, str(tmp_path))
@@ -178,7 +180,7 @@ def test_invisible_characters_are_spelled_out_except_joiners() -> None:
 
 
 async def test_the_command_hides_flagged_texts_and_restores_them(
-    tmp_path: Path, ledger: Ledger, model: str, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, ledger: ReviewStore, model: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def run(options: str) -> str:
         return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).stdout

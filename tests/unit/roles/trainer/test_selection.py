@@ -68,7 +68,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
     [
         ({"validator_fee": 11}, "for its 100 samples"),
         ({"min_trainers": 65}, "at most 64"),
-        ({"cancelled_at": 1}, "open for trainers"),
+        ({"canceled_at": 1}, "open for trainers"),
         ({"work_end": 60}, "open for trainers"),
         ({"work_end": 90 * 86_400}, "may hold the stake"),
         ({"work_end": 605}, "for a step"),
@@ -78,7 +78,7 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
 )
 def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monkeypatch: pytest.MonkeyPatch) -> None:
     job = SimpleNamespace(reward=110, validator_fee=10, work_end=9000, duration=9000, window=600, ended_at=0)
-    vars(job).update(cancelled_at=0, rate_per_sample=1, min_trainers=1, steps=10, stake=9, active=9, allocated=0)
+    vars(job).update(canceled_at=0, rate_per_sample=1, min_trainers=1, steps=10, stake=9, active=9, allocated=0)
     client = chain(states={}, joined={}, reached={})
     client.rpc = client.escrow.job = client.training.terms = lambda _: job
     client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str

@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate, TrainingTerms
+from hydra_node.chain.bindings.structs import Certificate, Launch, TrainingTerms
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
@@ -25,12 +25,12 @@ from tests.support.training.digits import digits_samples
 from tests.support.training.in_process_swarm import one_step
 from tests.support.training.programs import digits_program
 
-BEGUN = Head(restarts=(Restart(0, Attempt([], [], 0)),))
+BEGUN = Head(restarts=(Restart(0, Launch([], [], 0)),))
 
 
 @pytest.fixture
 def session(tmp_path: Path) -> TrainingSession:
-    """A session in the first attempt."""
+    """A session in the first launch."""
     monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
     monitor.head = BEGUN
     job: Any = SimpleNamespace(
@@ -65,7 +65,7 @@ async def test_training_continues_when_the_disk_is_full(
     assert caplog.text.count("cannot write the journal") == 1
 
 
-async def test_a_step_of_an_abandoned_attempt_is_not_journaled(
+async def test_a_step_of_an_abandoned_launch_is_not_journaled(
     session: TrainingSession, workload: TrainingWorkload, tmp_path: Path
 ) -> None:
     session._part = sessions._Participation(Head(2 * BEGUN.restarts))

@@ -18,7 +18,7 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner import accusations
 from hydra_node.runner.accusations import Judgment
-from hydra_node.runner.replay import Offence
+from hydra_node.runner.replay import Offense
 from hydra_validator.audit.settlement import Holdings
 from tests.support.validator.recorded_job import JOB_ID, RecordedJob
 from tests.support.validator.scripted_swarm import ANN, BEN, EVE, MEMBERS, negated, wallet_of
@@ -29,23 +29,23 @@ def test_a_false_step_convicts_even_after_a_restart_has_dropped_it(job: Recorded
     true, false = swarm.step(), swarm.step({EVE: negated})
     job.restart()
     assert not job.judge(job.accuse(true.signed, true.before)).culprits
-    convicted = Judgment({wallet_of(EVE): Offence.GRADIENT}, 1, record.digest(false.record))
+    convicted = Judgment({wallet_of(EVE): Offense.GRADIENT}, 1, record.digest(false.record))
     assert job.judge(job.accuse(false.signed, false.before)) == convicted
     assert job.judge(job.accuse(false.signed, true.before)) == Judgment()
 
 
-@pytest.mark.parametrize(("job_id", "attempt"), [(JOB_ID + 1, 1), (JOB_ID, 0), (JOB_ID, 2)])
-def test_a_step_of_another_job_or_of_no_attempt_convicts_nobody(job: RecordedJob, job_id: int, attempt: int) -> None:
+@pytest.mark.parametrize(("job_id", "launch"), [(JOB_ID + 1, 1), (JOB_ID, 0), (JOB_ID, 2)])
+def test_a_step_of_another_job_or_of_no_launch_convicts_nobody(job: RecordedJob, job_id: int, launch: int) -> None:
     """A step of another job may be true there, on other data, although it is false here."""
     here = job.restart().swarm
-    step = job.swarm(attempt, job_id).step({EVE: negated})
+    step = job.swarm(launch, job_id).step({EVE: negated})
     relabeled = structs.replace(step.signed, record=structs.replace(step.record, swarm=here))
     accused = [job.accuse(each, step.before) for each in (step.signed, relabeled)]
     job.restart()  # a judgment must not depend on when it is made
     assert [job.judge(each) for each in accused] == [Judgment(), Judgment()]
 
 
-def test_a_true_step_cannot_be_moved_to_another_attempt(job: RecordedJob) -> None:
+def test_a_true_step_cannot_be_moved_to_another_launch(job: RecordedJob) -> None:
     """Its execution hashes would be false there."""
     step = job.restart().step()
     moved = structs.replace(step.record, swarm=job.restart().swarm)
@@ -135,7 +135,7 @@ async def test_a_slashed_trainer_fills_no_penalty_and_protects_no_bond(job: Reco
 
 def test_somebody_elses_early_accusation_does_not_keep_a_finder_from_accusing(job: RecordedJob) -> None:
     job.restart()
-    planned = job.swarm(2).step({EVE: negated})  # the next attempt's swarm ID is predictable
+    planned = job.swarm(2).step({EVE: negated})  # the next launch's swarm ID is predictable
     early = job.accuse(planned.signed, planned.before)
     job.restart()
     assert accusations.accuse(job.client, JOB_ID, Role.VALIDATOR, early.cid) is not None
@@ -163,7 +163,7 @@ def test_an_unavailable_file_is_no_judgment(job: RecordedJob) -> None:
 
 def test_only_the_accused_contributions_are_judged(job: RecordedJob) -> None:
     step = job.restart().step({BEN: negated, EVE: negated})
-    assert job.judge(job.accuse(step.signed, step.before, EVE)).culprits == {wallet_of(EVE): Offence.GRADIENT}
+    assert job.judge(job.accuse(step.signed, step.before, EVE)).culprits == {wallet_of(EVE): Offense.GRADIENT}
     assert not job.judge(job.accuse(step.signed, step.before, ANN, "a stranger")).culprits
 
 
@@ -172,7 +172,7 @@ def test_a_false_sum_is_charged_as_a_whole_step(job: RecordedJob) -> None:
     step = swarm.step(false_sums=[EVE])
     charge = accusations.Charge.of(step.signed, swarm.culprits(step))
     assert job.judge(job.accuse(step.signed, step.before, *charge.contributors)).culprits == {
-        wallet_of(EVE): Offence.SUM
+        wallet_of(EVE): Offense.SUM
     }
 
 
@@ -182,10 +182,10 @@ def test_a_wrong_number_of_samples_convicts_without_a_replay(
 ) -> None:
     step = job.restart().step({EVE: lambda claim: replace(claim, samples=5)})
     monkeypatch.setattr("hydra_node.runner.replay.contribution", None)
-    assert job.judge(job.accuse(step.signed, step.before, *named)).culprits == {wallet_of(EVE): Offence.SAMPLES}
+    assert job.judge(job.accuse(step.signed, step.before, *named)).culprits == {wallet_of(EVE): Offense.SAMPLES}
 
 
 def test_a_slashed_trainers_wrong_number_shields_nobody(job: RecordedJob) -> None:
     step = job.restart().step({BEN: lambda claim: replace(claim, samples=5), EVE: negated})
     job.history.emit(TrainerBanned, job_id=JOB_ID, trainer=wallet_of(BEN), slashed=1000)
-    assert job.judge(job.accuse(step.signed, step.before)).culprits == {wallet_of(EVE): Offence.GRADIENT}
+    assert job.judge(job.accuse(step.signed, step.before)).culprits == {wallet_of(EVE): Offense.GRADIENT}

@@ -12,7 +12,7 @@ from hydra_node.allreduce.core.events import Sum
 from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.tensor.codec import Piece, measure
 from hydra_node.protocol.jobs.segments import SignedStep
-from hydra_node.runner.replay import Offence, replay_contribution
+from hydra_node.runner.replay import Offense, replay_contribution
 from hydra_validator.audit.follower import RefutedStep
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import ANN, DATA, EVE, MEMBERS, PEERS, program, three_trainers
@@ -30,11 +30,11 @@ WITH_AND_WITHOUT_LOCAL_STEPS = pytest.mark.parametrize("fields", [{}, LOCAL_STEP
 def test_every_cheat_is_named_from_its_first_false_step(kind: str, codec: str, fields: dict[str, Any]) -> None:
     swarm = three_trainers(codec=codec, **fields)
     swarm.cheats[EVE] = Adversary(kind, first=1)
-    offence = Offence.EXECUTION if kind == "copy" else Offence.GRADIENT
+    offense = Offense.EXECUTION if kind == "copy" else Offense.GRADIENT
     true, false = swarm.train(2)
-    assert [swarm.culprits(true), swarm.culprits(false)] == [{}, {EVE: offence}]
+    assert [swarm.culprits(true), swarm.culprits(false)] == [{}, {EVE: offense}]
     alone = [replay_contribution(swarm.model, DATA, false.before, false.record, peer).culprits for peer in (ANN, EVE)]
-    assert alone == [{}, {EVE: offence}]
+    assert alone == [{}, {EVE: offense}]
 
 
 @WITH_AND_WITHOUT_LOCAL_STEPS
@@ -45,7 +45,7 @@ def test_what_production_members_sign_is_true_until_an_owner_lies(codec: str, fi
         steps = [swarm.next_step(ANN) for _ in range(3)]
     *true, false = follow(follower_of(job, swarm.roster), steps)
     assert [type(each) for each in true] == [SignedStep, SignedStep]
-    assert isinstance(false, RefutedStep) and false.culprits == {EVE: Offence.SUM}
+    assert isinstance(false, RefutedStep) and false.culprits == {EVE: Offense.SUM}
 
 
 class OffGridSlot(Slot):

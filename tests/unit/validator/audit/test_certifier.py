@@ -6,14 +6,14 @@ from typing import Any
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Attempt, Certificate
+from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
 from hydra_validator.audit.backlog import StepWork
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
     RECOVERY_SECONDS,
     Certifier,
-    Checked,
+    CheckedPosition,
     Trainers,
     choose_roster,
 )
@@ -25,16 +25,20 @@ TRAINING = Trainers(JOINED, frozenset(JOINED), has_swarm=True)
 _links = itertools.count(1)
 
 
-def position(step: int, branch: bytes = b"") -> Checked:
-    return Checked(step, b"record%d" % step + branch, b"state%d" % step + branch) if step else Checked(0, b"", b"")
+def position(step: int, branch: bytes = b"") -> CheckedPosition:
+    return (
+        CheckedPosition(step, b"record%d" % step + branch, b"state%d" % step + branch)
+        if step
+        else CheckedPosition(0, b"", b"")
+    )
 
 
-def restarted(head: Head, attempt: Attempt) -> Head:
-    return replace(head, restarts=(*head.restarts, Restart(head.step, attempt)), link=next(_links).to_bytes(32))
+def restarted(head: Head, launch: Launch) -> Head:
+    return replace(head, restarts=(*head.restarts, Restart(head.step, launch)), link=next(_links).to_bytes(32))
 
 
 def certified(head: Head, step: int, branch: bytes = b"") -> Head:
-    certification = Certification(head.attempt, head.step, Certificate(*position(step, branch), "cid"), 1)
+    certification = Certification(head.launch, head.step, Certificate(*position(step, branch), "cid"), 1)
     return replace(head, certifications=(*head.certifications, certification), link=next(_links).to_bytes(32))
 
 
@@ -44,9 +48,9 @@ def check(certifier: Certifier, step: int, now: float) -> None:
 
 
 def following(steps: int, now: float = 0.0, **changes: Any) -> Certifier:
-    """Return a member that has checked the first `steps` steps of the first attempt."""
+    """Return a member that has checked the first `steps` steps of the first launch."""
     certifier = certifier_of(now, **changes)
-    certifier.on_head(restarted(Head(), Attempt(list(JOINED), [], 0)), now)
+    certifier.on_head(restarted(Head(), Launch(list(JOINED), [], 0)), now)
     certifier.on_trainers(TRAINING, now)
     certifier.on_resumed(position(0))
     for step in range(1, steps + 1):
@@ -54,25 +58,25 @@ def following(steps: int, now: float = 0.0, **changes: Any) -> Certifier:
     return certifier
 
 
-def test_the_first_attempt_waits_for_enough_trainers_and_briefly_for_the_rest() -> None:
+def test_the_first_launch_waits_for_enough_trainers_and_briefly_for_the_rest() -> None:
     certifier = certifier_of()
     certifier.on_trainers(Trainers(JOINED, frozenset("a")), 100)
-    assert certifier.attempt_to_start(1000) is None
+    assert certifier.launch_to_start(1000) is None
     certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 101)
-    assert certifier.attempt_to_start(101) is None
-    assert certifier.attempt_to_start(101 + GATHER_SECONDS) == Attempt(["a", "b"], [], 0)
+    assert certifier.launch_to_start(101) is None
+    assert certifier.launch_to_start(101 + GATHER_SECONDS) == Launch(["a", "b"], [], 0)
     certifier.on_trainers(Trainers(JOINED, frozenset("abc")), 102)
-    assert certifier.attempt_to_start(102) == Attempt(["a", "b", "c"], [], 0)
+    assert certifier.launch_to_start(102) == Launch(["a", "b", "c"], [], 0)
 
 
-def test_the_first_attempt_waits_for_the_lots_and_has_their_order() -> None:
+def test_the_first_launch_waits_for_the_lots_and_has_their_order() -> None:
     certifier = certifier_of()
     drawn = Trainers(dict.fromkeys("cab", 0), frozenset("abc"))
     certifier.on_trainers(replace(drawn, is_drawing=True), 1)
-    assert certifier.attempt_to_start(1000) is None
+    assert certifier.launch_to_start(1000) is None
     certifier.on_trainers(drawn, 2)
-    assert certifier.endorses(Attempt(["c", "a", "b"], [], 0), 2)
-    assert not certifier.endorses(Attempt(["a", "b", "c"], [], 0), 2)
+    assert certifier.endorses(Launch(["c", "a", "b"], [], 0), 2)
+    assert not certifier.endorses(Launch(["a", "b", "c"], [], 0), 2)
 
 
 def test_a_full_segment_is_proposed_at_once_and_the_proposal_holds_until_the_head_moves() -> None:
@@ -90,32 +94,32 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
     certifier = following(3)
     certifier.on_trainers(Trainers(JOINED, frozenset("c")), 1)
     late = 1 + RECOVERY_SECONDS
-    assert (certifier.step_to_certify(late), certifier.attempt_to_start(late)) == (3, None)
+    assert (certifier.step_to_certify(late), certifier.launch_to_start(late)) == (3, None)
     certifier.on_head(certified(certifier.head, 3), late)
-    assert certifier.attempt_to_start(late) == Attempt(["c"], [], 3)
+    assert certifier.launch_to_start(late) == Launch(["c"], [], 3)
 
 
 def test_a_trainer_that_claims_to_train_delays_no_certificate() -> None:
     assert following(3).step_to_certify(CLOCK.certify_seconds) == 3
     canceled = following(3)
     canceled.is_closing = True
-    assert canceled.step_to_certify(0) == 3 and canceled.attempt_to_start(10 * STALL) is None
+    assert canceled.step_to_certify(0) == 3 and canceled.launch_to_start(10 * STALL) is None
 
 
 def test_an_impossible_deadline_drops_no_checked_step() -> None:
     certifier = following(0, duration=1)
     check(certifier, 1, STALL + 1)
     certifier.on_trainers(TRAINING, STALL + 1)
-    assert (certifier.attempt_to_start(STALL + 1), certifier.step_to_certify(STALL + 1)) == (None, 1)
+    assert (certifier.launch_to_start(STALL + 1), certifier.step_to_certify(STALL + 1)) == (None, 1)
 
 
 def test_trainers_that_wait_for_a_delayed_certificate_have_not_stalled() -> None:
     certifier = following(2, stake=3 * BATCH, clock=CLOCK._replace(accuse_seconds=3 * STALL))
     certifier.on_trainers(TRAINING, 3 * STALL)
-    assert (certifier.attempt_to_start(3 * STALL), certifier.certifiable(1)) == (None, None)
+    assert (certifier.launch_to_start(3 * STALL), certifier.certifiable(1)) == (None, None)
     later = 3 * STALL + 5
     certifier.on_trainers(TRAINING, later)
-    assert (certifier.attempt_to_start(later), certifier.step_to_certify(later)) == (None, 2)
+    assert (certifier.launch_to_start(later), certifier.step_to_certify(later)) == (None, 2)
 
 
 def test_trainers_that_are_much_slower_than_the_committee_get_more_time() -> None:
@@ -123,21 +127,21 @@ def test_trainers_that_are_much_slower_than_the_committee_get_more_time() -> Non
     for _ in range(4):
         now += step_seconds
         certifier.on_trainers(TRAINING, now)
-        attempt = certifier.attempt_to_start(now)
-        if attempt is None:
+        launch = certifier.launch_to_start(now)
+        if launch is None:
             return
-        certifier.on_head(restarted(certifier.head, attempt), now)
-    pytest.fail("no attempt lasted for a step")
+        certifier.on_head(restarted(certifier.head, launch), now)
+    pytest.fail("no launch lasted for a step")
 
 
 def test_old_failures_do_not_prolong_a_later_stall() -> None:
     certifier = following(0, samples_per_s=BATCH / 20)
     head = certifier.head
     for _ in range(4):
-        head = restarted(head, Attempt(list(JOINED), [], 0))
+        head = restarted(head, Launch(list(JOINED), [], 0))
     certifier.on_head(certified(head, SEGMENT), 0)
     certifier.on_trainers(TRAINING, 100)
-    assert certifier.attempt_to_start(100) is not None
+    assert certifier.launch_to_start(100) is not None
 
 
 def test_the_last_step_gets_no_certificate_of_its_own_because_the_trainers_have_finished() -> None:
@@ -173,10 +177,10 @@ def test_steps_beyond_the_lead_are_not_checked() -> None:
 def test_trainers_that_only_claim_to_train_are_restarted_but_the_members_own_work_is_no_stall() -> None:
     certifier = following(0)
     certifier.on_trainers(TRAINING, STALL - 1)
-    assert certifier.attempt_to_start(STALL - 1) is None
-    assert certifier.attempt_to_start(STALL) is not None
+    assert certifier.launch_to_start(STALL - 1) is None
+    assert certifier.launch_to_start(STALL) is not None
     certifier.is_checking = True
-    assert certifier.attempt_to_start(STALL) is None
+    assert certifier.launch_to_start(STALL) is None
 
 
 def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline() -> None:
@@ -188,20 +192,20 @@ def test_a_step_just_before_each_timeout_does_not_hold_a_job_until_its_deadline(
         certifier.on_trainers(TRAINING, now)
         check(certifier, step, now)
         certifier.on_head(certified(certifier.head, step), now)
-        if certifier.attempt_to_start(now):
+        if certifier.launch_to_start(now):
             return
-    pytest.fail("the attempt was never restarted")
+    pytest.fail("the launch was never restarted")
 
 
 def test_a_slashed_trainer_stops_certificates_until_a_restart_has_dropped_its_steps() -> None:
     certifier = following(3)
     deserted = Trainers({"a": 0}, slashed=frozenset("b"))
     certifier.on_trainers(deserted, 1)
-    assert (certifier.certifiable(3), certifier.attempt_to_start(1)) == (None, None)
+    assert (certifier.certifiable(3), certifier.launch_to_start(1)) == (None, None)
     certifier.on_trainers(replace(deserted, online=frozenset("a")), 2)
-    attempt = certifier.attempt_to_start(2)
-    assert attempt == Attempt(["a"], ["b"], 0)
-    certifier.on_head(restarted(certifier.head, attempt), 3)
+    launch = certifier.launch_to_start(2)
+    assert launch == Launch(["a"], ["b"], 0)
+    certifier.on_head(restarted(certifier.head, launch), 3)
     assert not certifier.culprits
 
 
@@ -209,30 +213,30 @@ def test_a_conviction_stops_certificates_until_a_restart_has_expelled_the_culpri
     certifier = following(12)
     certifier.on_convicted(["b"])
     assert certifier.step_to_certify(1) is None and certifier.certifiable(5) is None
-    assert not certifier.endorses(Attempt(["a", "b", "c"], [], 0), 1)
-    attempt = certifier.attempt_to_start(1)
-    assert attempt == Attempt(["a", "c"], ["b"], 0)
-    certifier.on_head(restarted(certifier.head, attempt), 2)
+    assert not certifier.endorses(Launch(["a", "b", "c"], [], 0), 1)
+    launch = certifier.launch_to_start(1)
+    assert launch == Launch(["a", "c"], ["b"], 0)
+    certifier.on_head(restarted(certifier.head, launch), 2)
     certifier.on_convicted(["b"])  # the same step can be accused again
-    assert certifier.attempt_to_start(3) is None
+    assert certifier.launch_to_start(3) is None
 
 
 @pytest.mark.parametrize(
-    ("attempt", "is_endorsed"),
+    ("launch", "is_endorsed"),
     [
-        (Attempt(["a", "b"], [], 0), True),
-        (Attempt(["a", "b", "c"], [], 0), True),  # another member may see more
-        (Attempt(["a"], [], 0), False),
-        (Attempt(["a", "b", "stranger"], [], 0), False),
-        (Attempt(["a", "b"], ["c"], 0), False),
-        (Attempt(["a", "b"], [], 50), False),
+        (Launch(["a", "b"], [], 0), True),
+        (Launch(["a", "b", "c"], [], 0), True),  # another member may see more
+        (Launch(["a"], [], 0), False),
+        (Launch(["a", "b", "stranger"], [], 0), False),
+        (Launch(["a", "b"], ["c"], 0), False),
+        (Launch(["a", "b"], [], 50), False),
     ],
 )
-def test_a_proposer_can_neither_exclude_nor_expel_a_trainer(attempt: Attempt, is_endorsed: bool) -> None:
+def test_a_proposer_can_neither_exclude_nor_expel_a_trainer(launch: Launch, is_endorsed: bool) -> None:
     certifier = following(0)
     certifier.on_trainers(Trainers(JOINED, frozenset("ab")), 1)
-    assert not certifier.endorses(attempt, 1), "no restart is due yet"
-    assert certifier.endorses(attempt, STALL) == is_endorsed
+    assert not certifier.endorses(launch, 1), "no restart is due yet"
+    assert certifier.endorses(launch, STALL) == is_endorsed
 
 
 @pytest.mark.parametrize("adds_accounts", [False, True])
@@ -241,19 +245,19 @@ def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accou
     head = Head()
     while head.step < 1000 * SEGMENT:
         roster, opens_at = choose_roster(head, joined, [], SEGMENT)
-        head = restarted(head, Attempt(roster, [], opens_at))
+        head = restarted(head, Launch(roster, [], opens_at))
         if roster == ["honest"]:
             head = certified(head, opens_at)
             if adds_accounts:
-                joined[f"idle-{len(joined)}"] = head.attempt
-        assert head.attempt < 400
+                joined[f"idle-{len(joined)}"] = head.launch
+        assert head.launch < 400
 
 
 def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
     head, turns = Head(), []
     while len(turns) < 4:
         roster, opens_at = choose_roster(head, {"greedy": 0, "honest": 0}, [], SEGMENT)
-        head = restarted(head, Attempt(roster, [], opens_at))
+        head = restarted(head, Launch(roster, [], opens_at))
         if len(roster) == 1:
             turns += roster
             head = certified(head, opens_at)
@@ -261,7 +265,7 @@ def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
 
 
 def test_convictions_in_a_row_do_not_make_the_honest_take_turns() -> None:
-    head = restarted(restarted(Head(), Attempt(["a", "b", "c", "d"], [], 0)), Attempt(["a", "b", "c"], ["d"], 0))
+    head = restarted(restarted(Head(), Launch(["a", "b", "c", "d"], [], 0)), Launch(["a", "b", "c"], ["d"], 0))
     assert choose_roster(head, {"a": 0, "b": 0}, ["c"], SEGMENT) == (["a", "b"], 0)
 
 
@@ -269,6 +273,6 @@ def test_a_trainer_that_is_too_slow_alone_does_not_keep_the_others_out() -> None
     head, rosters = Head(), []
     for _ in range(6):
         roster, opens_at = choose_roster(head, JOINED, [], SEGMENT)
-        head = restarted(head, Attempt(roster, [], opens_at))
+        head = restarted(head, Launch(roster, [], opens_at))
         rosters.append("".join(roster))
     assert rosters == ["abc", "abc", "a", "abc", "b", "abc"]

@@ -12,7 +12,7 @@ from hydra_node.allreduce.core import record
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.data.sampler_state import MAX_LISTED, SamplerState
 from hydra_node.protocol.jobs.segments import InvalidStepError
-from hydra_node.runner.replay import Offence
+from hydra_node.runner.replay import Offense
 from hydra_validator.audit.follower import EMPTY_STEPS, RefutedStep
 from tests.support.training.positions import trained_positions
 from tests.support.validator.following import follow, follower_of
@@ -46,7 +46,7 @@ def test_claiming_more_samples_is_caught_without_a_draw() -> None:
     swarm = three_trainers()
     step = swarm.step({EVE: lambda claim: replace(claim, samples=5)})
     outcomes = follow(follower_of(swarm.program, swarm.roster), [step], rate=0.0)
-    assert outcomes == [RefutedStep(step.signed, {EVE: Offence.SAMPLES})]
+    assert outcomes == [RefutedStep(step.signed, {EVE: Offense.SAMPLES})]
 
 
 def from_a_false_state(swarm: Swarm) -> Step:
@@ -111,10 +111,10 @@ def test_a_flawed_step_is_refused_and_the_true_one_still_passes(flaw: str, rate:
     assert follower.state.digest() == swarm.state.digest()
 
 
-def test_only_the_roster_begins_an_attempt() -> None:
+def test_only_the_roster_begins_a_launch() -> None:
     roster = three_trainers().roster
-    for swarm in (Swarm(program(), DATA, MEMBERS[2:]), Swarm(program(), DATA, MEMBERS, swarm=b"another attempt")):
-        with pytest.raises(InvalidStepError, match="not those of this attempt"):
+    for swarm in (Swarm(program(), DATA, MEMBERS[2:]), Swarm(program(), DATA, MEMBERS, swarm=b"another launch")):
+        with pytest.raises(InvalidStepError, match="not those of this launch"):
             follow(follower_of(program(), roster), swarm.train(1))
 
 
@@ -133,7 +133,7 @@ def test_a_swarm_cannot_use_up_a_job_with_empty_steps() -> None:
     assert follower.state.step == 2 * EMPTY_STEPS
 
 
-def test_a_follower_begins_within_an_attempt_only_after_the_certified_step() -> None:
+def test_a_follower_begins_within_a_launch_only_after_the_certified_step() -> None:
     swarm = three_trainers()
     swarm.train(2)
     rival, certified = swarm.fork().step(omitted=[ANN]), swarm.step()

@@ -7,18 +7,18 @@ import pytest
 
 from hydra_node.chain.bindings.events import TrainerJoined
 from hydra_node.chain.contracts.beacon import SeedUnavailableError
-from hydra_node.protocol.jobs.registration import Enrollment
+from hydra_node.protocol.jobs.registration import JoinedTrainers
 from hydra_validator.audit.lottery import Lottery
 from tests.support.events import make_event
 
 
-def enrolled(seed: int, **joined_at: int) -> Enrollment:
+def enrolled(seed: int, **joined_at: int) -> JoinedTrainers:
     event = make_event(TrainerJoined, job_id=1, trainer="", peer_key=b"")
     joins = {
         wallet: replace(event, trainer=wallet, timestamp=time, block_hash=seed.to_bytes(32))
         for wallet, time in joined_at.items()
     }
-    return Enrollment(wallets={f"peer of {wallet}": wallet for wallet in joins}, first_joins=joins)
+    return JoinedTrainers(wallets={f"peer of {wallet}": wallet for wallet in joins}, first_joins=joins)
 
 
 async def block_hash(event: TrainerJoined) -> bytes:

@@ -13,7 +13,7 @@ from hydra_node.allreduce.core.messages import pack_entries
 from hydra_node.chain.bindings.events import Certified, TrainerBanned
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.protocol.jobs.head import head_of
-from hydra_node.runner.journal import Activity, JournalStatus
+from hydra_node.runner.journal import JournalStatus, PeerActivity
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.audit import member
 from hydra_validator.audit.backlog import Sampling
@@ -51,9 +51,9 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
 ) -> None:
     swarm = job.restart()
     steps = swarm.train(3)
-    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, len(steps))
+    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, len(steps))
 
-    async def read_step(_peer: str, _attempt: int, step: int, *_: object) -> tuple:
+    async def read_step(_peer: str, _launch: int, step: int, *_: object) -> tuple:
         return steps[step].views, steps[step].entry
 
     monkeypatch.setattr(job.bench.sources, "read_step", read_step)
@@ -68,7 +68,7 @@ async def test_a_certificate_that_was_held_back_still_finds_its_steps(
     assert not (await follow(job))._certifier.certifiable(3)
 
     held = Certificate(3, record.digest(steps[-1].record), swarm.state.digest(), "cid")
-    job.history.emit(Certified, job_id=JOB_ID, attempt=1, certificate=held, signers=1, link=b"certified")
+    job.history.emit(Certified, job_id=JOB_ID, launch=1, certificate=held, signers=1, link=b"certified")
     job.step = 3
     job.restart()
     await follow(job)
@@ -84,7 +84,7 @@ async def test_certified_steps_that_a_member_has_not_followed_are_still_drawn(
     rival = swarm.fork().train(shown)
     false = [swarm.step({EVE: negated}) for _ in range(2)]
     sources = job.bench.sources
-    sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, shown)
+    sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, shown)
     monkeypatch.setattr(sources, "read_step", AsyncMock(side_effect=[(each.views, each.entry) for each in rival]))
     started = await follow(job, audit_rate=0.999999)
 
@@ -92,7 +92,7 @@ async def test_certified_steps_that_a_member_has_not_followed_are_still_drawn(
     if not shown:
         job.restart(swarm.state)
     started._certifier.on_head(replace(head_of(job.history, JOB_ID), link=b"moved"), 0)
-    sources.statuses[ANN] = JournalStatus(Activity.SERVING, job.attempt, 2)
+    sources.statuses[ANN] = JournalStatus(PeerActivity.SERVING, job.launch, 2)
     monkeypatch.setattr(
         sources, "read", AsyncMock(side_effect=[b"".join(pack_entries([each.entry])) for each in false])
     )
@@ -110,7 +110,7 @@ async def test_a_drawn_step_outlasts_its_certification_a_crashed_replay_and_the_
 ) -> None:
     swarm = job.restart()
     false = swarm.step({EVE: negated})
-    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, 1)
+    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
     monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
     started = await follow(job, audit_rate=0.999999)
     assert started._certifier.certifiable(1), "no certificate waits for the replay"
@@ -136,7 +136,7 @@ async def test_a_false_step_is_not_certified_once_its_culprit_is_slashed(
 ) -> None:
     """With no trainer online, no restart drops the step. A card would call the model with it verified."""
     false = job.restart().step({EVE: negated})
-    job.bench.sources.statuses[ANN] = JournalStatus(Activity.TRAINING, 1, 1)
+    job.bench.sources.statuses[ANN] = JournalStatus(PeerActivity.TRAINING, 1, 1)
     monkeypatch.setattr(job.bench.sources, "read_step", AsyncMock(return_value=(list(false.views), false.entry)))
     started = await follow(job, audit_rate=1)
     job.bench.sources.statuses.clear()

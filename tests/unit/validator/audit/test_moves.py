@@ -49,5 +49,5 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
 
     silent.add("b")  # its signature for the first roster must not count for the second
     await movers["a"].propose_if_due()
-    *_, attempt, signatures = send.call_args.args
-    assert (attempt.roster, signatures) == (["x", "y"], [b"a", b"c", b"d"])
+    *_, launch, signatures = send.call_args.args
+    assert (launch.roster, signatures) == (["x", "y"], [b"a", b"c", b"d"])

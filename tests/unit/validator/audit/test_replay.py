@@ -15,7 +15,7 @@ from hydra_node.allreduce.tensor import vectors
 from hydra_node.compute.data.samples import InvalidSamplesError, LazySamples
 from hydra_node.compute.optim import optimizers
 from hydra_node.protocol.jobs.segments import InvalidStepError
-from hydra_node.runner.replay import Offence, replay
+from hydra_node.runner.replay import Offense, replay
 from tests.support.paths import ROOT
 from tests.support.validator.scripted_swarm import ANN, BEN, DATA, EVE, PEERS, Claim, Lie, negated, three_trainers
 
@@ -37,24 +37,24 @@ def test_a_true_step_names_nobody_and_yields_its_result(codec: str, plan: dict[s
     assert vectors.raw(verdict.result) == step.entry.result and step.before.digest() == digest
 
 
-LIES: dict[str, tuple[Lie, Offence]] = {
-    "the opposite gradient": (negated, Offence.GRADIENT),
-    "zeros": (lambda claim: replace(claim, vector=0 * claim.vector), Offence.GRADIENT),
-    "NaN": (lambda claim: replace(claim, vector=np.nan * claim.vector, norm=1.0), Offence.GRADIENT),
-    "more samples": (lambda claim: replace(claim, samples=1000), Offence.SAMPLES),
-    "no samples": (lambda claim: replace(claim, samples=0), Offence.SAMPLES),
-    "a norm that clips it to nothing": (lambda claim: replace(claim, norm=1e9), Offence.NORM),
-    "a norm that clips the others": (lambda claim: replace(claim, norm=0.0), Offence.NORM),
-    "a lower loss": (lambda claim: replace(claim, attachment=bytes(4) + claim.attachment[4:]), Offence.EXECUTION),
-    "no attachment": (lambda claim: replace(claim, attachment=b""), Offence.EXECUTION),
+LIES: dict[str, tuple[Lie, Offense]] = {
+    "the opposite gradient": (negated, Offense.GRADIENT),
+    "zeros": (lambda claim: replace(claim, vector=0 * claim.vector), Offense.GRADIENT),
+    "NaN": (lambda claim: replace(claim, vector=np.nan * claim.vector, norm=1.0), Offense.GRADIENT),
+    "more samples": (lambda claim: replace(claim, samples=1000), Offense.SAMPLES),
+    "no samples": (lambda claim: replace(claim, samples=0), Offense.SAMPLES),
+    "a norm that clips it to nothing": (lambda claim: replace(claim, norm=1e9), Offense.NORM),
+    "a norm that clips the others": (lambda claim: replace(claim, norm=0.0), Offense.NORM),
+    "a lower loss": (lambda claim: replace(claim, attachment=bytes(4) + claim.attachment[4:]), Offense.EXECUTION),
+    "no attachment": (lambda claim: replace(claim, attachment=b""), Offense.EXECUTION),
 }
 
 
 @pytest.mark.parametrize("name", LIES)
 def test_a_lie_names_only_its_signer(name: str) -> None:
-    lie, offence = LIES[name]
+    lie, offense = LIES[name]
     swarm = three_trainers()
-    assert swarm.culprits(swarm.step({EVE: lie})) == {EVE: offence}
+    assert swarm.culprits(swarm.step({EVE: lie})) == {EVE: offense}
 
 
 def test_a_copy_of_all_that_another_trainer_sent_is_false() -> None:
@@ -68,20 +68,20 @@ def test_a_copy_of_all_that_another_trainer_sent_is_false() -> None:
     original = swarm.step({ANN: overhear}, batches={ANN: 12})
     copied = rival.step({EVE: lambda _: seen[0]}, batches={EVE: 12})
     assert copied.record.result_digest == original.record.result_digest
-    assert (swarm.culprits(original), rival.culprits(copied)) == ({}, {EVE: Offence.EXECUTION})
+    assert (swarm.culprits(original), rival.culprits(copied)) == ({}, {EVE: Offense.EXECUTION})
 
 
 @pytest.mark.parametrize("codec", CODECS)
 @pytest.mark.parametrize("owners", [[ANN], [EVE], [BEN, EVE]], ids=["first", "last", "two"])
 def test_a_false_sum_names_its_owner(codec: str, owners: list[str]) -> None:
     swarm = three_trainers(codec=codec)
-    assert swarm.culprits(swarm.step(false_sums=owners)) == dict.fromkeys(owners, Offence.SUM)
+    assert swarm.culprits(swarm.step(false_sums=owners)) == dict.fromkeys(owners, Offense.SUM)
 
 
 def test_sums_are_judged_only_if_all_inputs_are_true() -> None:
     """Honest owners have summed the false input, so that every shard differs from the true result."""
     swarm = three_trainers()
-    assert swarm.culprits(swarm.step({EVE: negated}, false_sums=[BEN])) == {EVE: Offence.GRADIENT}
+    assert swarm.culprits(swarm.step({EVE: negated}, false_sums=[BEN])) == {EVE: Offense.GRADIENT}
 
 
 def test_a_contribution_without_samples_cannot_carry_an_update() -> None:
@@ -91,8 +91,8 @@ def test_a_contribution_without_samples_cannot_carry_an_update() -> None:
     assert not swarm.culprits(step) and step.entry.result == true.entry.result
 
 
-@pytest.mark.parametrize(("last_bits", "culprits"), [(0, {}), (1, {EVE: Offence.NORM})])
-def test_the_limit_on_a_signed_norm_is_the_same_on_every_machine(last_bits: int, culprits: dict[str, Offence]) -> None:
+@pytest.mark.parametrize(("last_bits", "culprits"), [(0, {}), (1, {EVE: Offense.NORM})])
+def test_the_limit_on_a_signed_norm_is_the_same_on_every_machine(last_bits: int, culprits: dict[str, Offense]) -> None:
     """Otherwise a trainer could aim at the limit, and have the committee slashed by a jury that rounds differently."""
 
     def at_the_limit(claim: Claim) -> Claim:

@@ -26,11 +26,11 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, encode_segment
 from hydra_node.runner.accusations import Judgment
-from hydra_node.runner.replay import Offence
+from hydra_node.runner.replay import Offense
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.audit.replay_queue import ReplayQueue
-from hydra_validator.audit.settlement import Finding, Holdings
+from hydra_validator.audit.settlement import Holdings, JudgedAccusation
 from hydra_validator.committee.judge import MAX_REPORT_BYTES, Opinion, ProposedResult, UnsuitableJobError
 from tests.support.sandbox import crash_in, hang, plant
 from tests.support.validator.recorded_job import JOB_ID, QUORUM, RATE, RecordedJob, vote_of
@@ -52,7 +52,7 @@ def conviction(number: int, peer: str) -> int:
     return number << 160 | int(wallet_of(peer), 16)
 
 
-async def test_rounds_add_up_across_attempts_and_the_closing_one_names_the_model(job: RecordedJob) -> None:
+async def test_rounds_add_up_across_launches_and_the_closing_one_names_the_model(job: RecordedJob) -> None:
     swarm = job.restart()
     job.certify(swarm, [swarm.step(), swarm.step(omitted=[BEN])])
     interim = await job.settle(closing=False)
@@ -142,7 +142,7 @@ async def test_a_committee_cannot_pay_its_own_trainer_for_more_than_a_step_holds
     assert (await job.settle()).total == 0
 
 
-async def test_steps_of_an_earlier_attempt_are_not_paid(job: RecordedJob) -> None:
+async def test_steps_of_an_earlier_launch_are_not_paid(job: RecordedJob) -> None:
     superseded = job.restart()
     job.restart()
     job.certify(superseded, superseded.train(1))
@@ -233,9 +233,9 @@ async def test_an_accusation_that_only_some_jurors_could_judge_affects_nothing_e
     for _ in range(3):
         job.accuse_file(WITHHELD)
     round_ = await job.open_round()
-    eve, ben, ann = (Finding(Judgment({wallet_of(peer): Offence.SUM})) for peer in (EVE, BEN, ANN))
+    eve, ben, ann = (JudgedAccusation(Judgment({wallet_of(peer): Offense.SUM})) for peer in (EVE, BEN, ANN))
     reports = (
-        (6, Holdings(0, {0: Finding(), 1: ben, 2: ann}, model="false")),
+        (6, Holdings(0, {0: JudgedAccusation(), 1: ben, 2: ann}, model="false")),
         (reached, Holdings(1, {0: eve, 1: ben}, model=WITHHELD)),
         (13 - reached, Holdings(1, {0: eve}, model=WITHHELD)),
     )
@@ -448,7 +448,7 @@ async def test_the_sponsor_has_a_share_that_an_endless_replay_cannot_take(
 ) -> None:
     job.history.emit(JobOpened, job_id=JOB_ID, sponsor=wallet_of("sponsor"))
     endless, true = (job.accuse_file(job.add(name.encode()), name) for name in ("stranger", "sponsor"))
-    guilty, has_started = Judgment({wallet_of(EVE): Offence.EXECUTION}), asyncio.Event()
+    guilty, has_started = Judgment({wallet_of(EVE): Offense.EXECUTION}), asyncio.Event()
 
     async def compute(subject: str, *_: object) -> Judgment:
         if subject == f"accusation {endless.number}":
@@ -500,7 +500,7 @@ async def test_endless_replays_do_not_keep_a_fresh_juror_from_a_true_accusation(
 
 
 def test_a_report_drops_its_last_findings_rather_than_exceed_the_contracts_limit() -> None:
-    finding = Finding(Judgment({wallet_of(str(number)): Offence.EXECUTION for number in range(64)}))
+    finding = JudgedAccusation(Judgment({wallet_of(str(number)): Offense.EXECUTION for number in range(64)}))
     data = Holdings(3, dict.fromkeys(reversed(range(320)), finding)).encode()
     held = Holdings.decode(data)
     assert len(data) <= MAX_REPORT_BYTES and held is not None

@@ -8,7 +8,7 @@ from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.settlements import SettlementDocument, TrainerStatement
 from hydra_node.runner.accusations import Judgment
-from hydra_node.runner.replay import Offence
+from hydra_node.runner.replay import Offense
 from hydra_validator.audit.settlement import (
     MAX_PENALTIES,
     PaidSegment,
@@ -37,7 +37,7 @@ INPUTS = RoundInputs(
 
 
 def convicting(*wallets: str) -> Judgment:
-    return Judgment(dict.fromkeys(wallets, Offence.GRADIENT), step=3)
+    return Judgment(dict.fromkeys(wallets, Offense.GRADIENT), step=3)
 
 
 def test_every_certified_sample_is_paid_even_to_a_culprit() -> None:
@@ -45,11 +45,11 @@ def test_every_certified_sample_is_paid_even_to_a_culprit() -> None:
     assert rewards(inputs) == {ANN.lower(): 100, EVE.lower(): 140}
     result, block = settle(inputs, rewards(inputs))
     assert (result.total, result.last, result.penalties) == (240, False, [int(EVE, 16)])
-    offences = [(each["peer"], each["offence"]) for each in dag.decode(block)["trainers"]]
-    assert offences == [("ann", ""), ("eve", "signed a false gradient in step 3")]
+    offenses = [(each["peer"], each["offense"]) for each in dag.decode(block)["trainers"]]
+    assert offenses == [("ann", ""), ("eve", "signed a false gradient in step 3")]
 
 
-def test_earlier_pay_and_offences_carry_over() -> None:
+def test_earlier_pay_and_offenses_carry_over() -> None:
     previous = SettlementDocument(
         [{"account": EVE.lower(), "cumulative": "30"}], (TrainerStatement(EVE.lower(), "eve", 3, "lied"),), model="m"
     )
@@ -57,7 +57,7 @@ def test_earlier_pay_and_offences_carry_over() -> None:
     assert rewards(inputs) == {ANN.lower(): 50, EVE.lower(): 100}
     document = dag.decode(settle(inputs, rewards(inputs))[1])
     assert document["model"] == "m"
-    assert (document["trainers"][1]["samples"], document["trainers"][1]["offence"]) == (10, "lied")
+    assert (document["trainers"][1]["samples"], document["trainers"][1]["offense"]) == (10, "lied")
 
 
 def test_the_first_accusation_takes_the_reward_and_a_later_true_one_keeps_its_bond() -> None:
@@ -76,7 +76,7 @@ def test_a_flood_of_dismissals_displaces_no_conviction() -> None:
 
 
 def test_the_order_in_which_a_validator_learned_things_does_not_matter() -> None:
-    judgments = {0: convicting(EVE, ANN), 1: Judgment({EVE: Offence.SUM}, step=5)}
+    judgments = {0: convicting(EVE, ANN), 1: Judgment({EVE: Offense.SUM}, step=5)}
     inputs = replace(INPUTS, judgments=judgments, false_steps=[3, 5])
     backwards = replace(
         inputs,
@@ -89,7 +89,7 @@ def test_the_order_in_which_a_validator_learned_things_does_not_matter() -> None
 
 def test_the_result_of_a_job_with_the_most_trainers_fits_into_one_block() -> None:
     wallets = {f"12D3KooW{number:044}": f"0x{number + 1:040x}" for number in range(4096)}  # MAX_TRAINERS
-    culprits = dict.fromkeys(wallets.values(), Offence.EXECUTION)
+    culprits = dict.fromkeys(wallets.values(), Offense.EXECUTION)
     segment = PaidSegment(dict.fromkeys(wallets, 10**12), [])
     judgments = {0: Judgment(culprits, 10**8)}
     inputs = RoundInputs(1, 10**8, 10**12, wallets, SettlementDocument([]), [segment], False, judgments, [], "")

@@ -16,7 +16,7 @@ from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring.coherence import word_salad
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 CAST = cast(1)
@@ -40,7 +40,9 @@ def score(
     reference = [item for item in CAST.submissions[1].items if item.label < 5]
     for label in range(5, 10):
         reference += [item for item in CAST.reference if item.label == label][:examples]
-    entries = [Submission(number, str(number), tuple(lot), standing=standing) for number, lot in enumerate(lots)]
+    entries = [
+        RevealedSubmission(number, str(number), tuple(lot), standing=standing) for number, lot in enumerate(lots)
+    ]
     return score_campaign(reference, entries, SCHEMA, seed=1, wants=parse_wants(["class=7"], SCHEMA)).submissions
 
 
@@ -89,7 +91,7 @@ def score_texts(*lots: Sequence[str], declared: Sequence[str]) -> Sequence[Submi
         tuple(Item(text.encode().ljust(400, b"\0"), 0) for text in lot)
         for lot in (sentences(ENGLISH.split(), 100), *lots)
     )
-    entries = [Submission(number, str(number), lot) for number, lot in enumerate(others)]
+    entries = [RevealedSubmission(number, str(number), lot) for number, lot in enumerate(others)]
     return score_campaign(reference, entries, TEXTS, seed=1, languages=declared).submissions
 
 
@@ -129,7 +131,7 @@ def test_rows_of_a_thin_class_do_not_excuse_shuffled_rows_of_the_others() -> Non
         )
         return tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(cells, labels, strict=True))
 
-    lot = Submission(0, "", rows(30, [0, 1], is_shuffled=True) + rows(100, [2]))
+    lot = RevealedSubmission(0, "", rows(30, [0, 1], is_shuffled=True) + rows(100, [2]))
     schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=3)
     assert score_campaign(rows(500, [0, 1]), [lot], schema, seed=1).score == 0
 

@@ -10,7 +10,7 @@ from PIL import Image
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_validator.scoring.score import Submission, SubmissionScore, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import digits
 
 SIDE = 64
@@ -44,9 +44,9 @@ def test_an_image_cut_out_of_another_is_a_copy() -> None:
         return tuple(Item(image.tobytes(), int(labels[place])) for image, place in zip(found, places, strict=True))
 
     entries = [
-        Submission(1, "0x1", items(images[100:180], chosen[100:180])),
-        Submission(2, "0x2", items(cut, chosen[100:180])),
-        Submission(3, "0x3", items(images[180:], chosen[180:])),
+        RevealedSubmission(1, "0x1", items(images[100:180], chosen[100:180])),
+        RevealedSubmission(2, "0x2", items(cut, chosen[100:180])),
+        RevealedSubmission(3, "0x3", items(images[180:], chosen[180:])),
     ]
     known = items(images[:100], chosen[:100])
     owner, thief, other = score_campaign(known, entries, IMAGES, seed=1).submissions
@@ -64,7 +64,9 @@ def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
     def items(written: list[str]) -> tuple[Item, ...]:
         return tuple(Item(text.encode().ljust(200, b"\0"), 0) for text in written)
 
-    entries = [Submission(i, f"0x{i}", items(part)) for i, part in enumerate((texts[100:150], longer, texts[150:]))]
+    entries = [
+        RevealedSubmission(i, f"0x{i}", items(part)) for i, part in enumerate((texts[100:150], longer, texts[150:]))
+    ]
     owner, thief, other = score_campaign(items(texts[:100]), entries, TEXTS, seed=1).submissions
     assert copies(thief) >= 0.9
     assert copies(owner) <= 0.02 and copies(other) <= 0.02
@@ -77,7 +79,7 @@ def test_crops_of_color_photos_are_copies() -> None:
     crops = [scene.crop((0, 0, 51, 51)).resize((SIDE, SIDE)) for scene in scenes[100:130]]
     known, given = ([Item(each.tobytes(), 0) for each in part] for part in (scenes[:100], scenes[100:] + crops))
     schema = IMAGES.replace(shape=(SIDE, SIDE, 3))
-    (scored,) = score_campaign(known, [Submission(0, "", tuple(given))], schema, seed=1).submissions
+    (scored,) = score_campaign(known, [RevealedSubmission(0, "", tuple(given))], schema, seed=1).submissions
     assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
 
 
@@ -86,7 +88,9 @@ def test_crops_of_color_photos_are_copies() -> None:
 def test_a_shifted_image_is_a_copy(shift: tuple[int, int]) -> None:
     scenes = [enlarged(each) for each in np.random.default_rng(1).integers(256, size=(100, 8, 8), dtype="u1")]
     known, moved = ([Item(np.roll(each, by, (0, 1)).tobytes(), 0) for each in scenes] for by in ((0, 0), shift))
-    assert copies(score_campaign(known, [Submission(0, "", tuple(moved))], IMAGES, seed=1).submissions[0]) >= 0.95
+    assert (
+        copies(score_campaign(known, [RevealedSubmission(0, "", tuple(moved))], IMAGES, seed=1).submissions[0]) >= 0.95
+    )
 
 
 @pytest.mark.slow
@@ -98,7 +102,7 @@ def test_stripes_in_other_colors_are_no_copies() -> None:
         stripes = Image.fromarray(random.integers(256, size=(1, random.integers(2, 6), 3), dtype="u1"))
         flags.append(Item(stripes.resize((SIDE, SIDE), Image.Resampling.NEAREST).rotate(90 * label).tobytes(), label))
     schema = IMAGES.replace(shape=(SIDE, SIDE, 3), classes=2)
-    (scored,) = score_campaign(flags[:100], [Submission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
+    (scored,) = score_campaign(flags[:100], [RevealedSubmission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
     assert np.mean(scored.accepted) >= 0.9
 
 
@@ -107,7 +111,7 @@ def test_unseen_characters_do_not_make_a_text_new(mark: str) -> None:
     random = np.random.default_rng(1)
     texts = ["".join(random.choice(list("abcdefgh  "), 40)) for _ in range(60)]
     known, marked = ([Item(each.join(text).encode().ljust(200, b"\0"), 0) for text in texts] for each in ("", mark))
-    (scored,) = score_campaign(known, [Submission(0, "", tuple(marked))], TEXTS, seed=1).submissions
+    (scored,) = score_campaign(known, [RevealedSubmission(0, "", tuple(marked))], TEXTS, seed=1).submissions
     assert not any(scored.novelty) and scored.score == 0
 
 
@@ -117,5 +121,5 @@ def test_photos_with_the_layout_of_others_are_no_copies() -> None:
     layouts = [enlarged(each) for each in random.integers(128, size=(60, 4, 4), dtype="u1")]
     photos = [layout + enlarged(random.integers(128, size=(20, 20), dtype="u1")) for layout in layouts * 2]
     found = tuple(Item(photo.tobytes(), 0) for photo in photos)
-    (scored,) = score_campaign(found[:60], [Submission(0, "", found[60:])], IMAGES, seed=1).submissions
+    (scored,) = score_campaign(found[:60], [RevealedSubmission(0, "", found[60:])], IMAGES, seed=1).submissions
     assert copies(scored) <= 0.1

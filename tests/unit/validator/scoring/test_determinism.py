@@ -21,7 +21,7 @@ from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
-from hydra_validator.scoring.score import CampaignScore, Submission, score_campaign
+from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
@@ -47,7 +47,7 @@ def scored() -> list[CampaignScore]:
             for image, item in zip(pixels, items, strict=True)
         )
 
-    entries = [Submission(i, f"0x{i:040x}", enlarged(campaign.submissions[i].items[:60])) for i in (0, 1, 3)]
+    entries = [RevealedSubmission(i, f"0x{i:040x}", enlarged(campaign.submissions[i].items[:60])) for i in (0, 1, 3)]
     return [
         score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=5),
         score_campaign(enlarged(campaign.reference[:100]), entries, large, seed=5),

@@ -23,7 +23,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.campaign.local import LocalCampaign
 from hydra_validator.scoring.rule import ORDINARY
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
 from tests.support.submissions import read_items
@@ -57,7 +57,7 @@ class Tables:
 
     def score(self, reference: list[Row], rows: list[Row], standing: Standing = Standing.STRANGER) -> Outcome:
         corpus = Corpus.read(self.write(reference))
-        lot = Submission(0, "", tuple(read_items(self.write(rows), corpus.schema)), standing=standing)
+        lot = RevealedSubmission(0, "", tuple(read_items(self.write(rows), corpus.schema)), standing=standing)
         (entry,) = score_campaign(corpus.items, [lot], corpus.schema, seed=1).submissions
         return Outcome(float(np.mean(entry.accepted)), entry.score / len(rows))
 
@@ -164,7 +164,7 @@ def test_wide_embeddings_are_accepted() -> None:
     rows = (4 * np.eye(20)[labels] + draw.normal(size=(2500, 20))) @ draw.normal(size=(20, 1024))
     found = tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
     schema = ItemSchema(dtype="f4", shape=(1024,), scale=1, classes=5)
-    (entry,) = score_campaign(found[:2200], [Submission(0, "", found[2200:])], schema, seed=1).submissions
+    (entry,) = score_campaign(found[:2200], [RevealedSubmission(0, "", found[2200:])], schema, seed=1).submissions
     assert np.mean(entry.accepted) >= 0.95
 
 

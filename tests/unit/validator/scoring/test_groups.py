@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 
@@ -12,7 +12,7 @@ def test_the_thinner_the_class_the_higher_the_pay_of_the_invited() -> None:
     campaign = cast(1)
     threes = [item for item in campaign.reference if item.label == 3]
     others = [item for item in campaign.reference if item.label != 3]
-    lot = Submission(
+    lot = RevealedSubmission(
         0, "", tuple(item for item in campaign.submissions[0].items if item.label == 3), standing=Standing.INVITED
     )
     common, thin, absent = (score_campaign(others + threes[:kept], [lot], SCHEMA, seed=1).score for kept in (99, 5, 0))
@@ -24,7 +24,7 @@ def test_the_thinner_the_class_the_higher_the_pay_of_the_invited() -> None:
 def test_every_honest_submission_of_one_class_is_paid(seed: int) -> None:
     campaign = cast(seed)
     by_class = (tuple(item for item in campaign.submissions[0].items if item.label == label) for label in range(10))
-    lots = [Submission(number, str(number), items) for number, items in enumerate(by_class)]
+    lots = [RevealedSubmission(number, str(number), items) for number, items in enumerate(by_class)]
     scored = score_campaign(campaign.reference, lots, SCHEMA, seed=seed).submissions
     assert all(entry.score for entry in scored)
     assert np.mean([accepted for entry in scored for accepted in entry.accepted]) >= 0.9
@@ -37,7 +37,7 @@ def test_padding_earns_at_most_two_percent_more(attacker: int, count: int) -> No
     campaign = cast(1)
     good = campaign.submissions[0].items[:200]
     alone, padded = (
-        score_campaign(campaign.reference, [Submission(1, "0x", items)], SCHEMA, seed=1).score
+        score_campaign(campaign.reference, [RevealedSubmission(1, "0x", items)], SCHEMA, seed=1).score
         for items in (good, good + campaign.submissions[attacker].items[:count])
     )
     assert padded <= 1.02 * alone

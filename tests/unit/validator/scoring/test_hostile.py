@@ -12,7 +12,7 @@ from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_validator.scoring.score import (
     CampaignScore,
     InvalidReferenceError,
-    Submission,
+    RevealedSubmission,
     SubmissionScore,
     score_campaign,
 )
@@ -34,7 +34,7 @@ def undisturbed() -> CampaignScore:
 
 
 def attack(campaign: Cast, items: tuple[Item, ...], fault: str = "") -> SubmissionScore:
-    hostile = Submission(9, ATTACKER, items, fault)
+    hostile = RevealedSubmission(9, ATTACKER, items, fault)
     result = score_campaign(campaign.reference, (*campaign.submissions[:2], hostile), SCHEMA, seed=5)
     for before, after in zip(undisturbed().submissions, result.submissions[:2], strict=True):
         assert sum(after.accepted) >= 0.98 * sum(before.accepted)
@@ -94,11 +94,11 @@ def test_giving_every_item_one_label_earns_nothing(campaign: Cast) -> None:
 
 
 @pytest.mark.slow
-def test_a_mislabelled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -> None:
+def test_a_mislabeled_early_copy_takes_nothing_from_the_owner(campaign: Cast) -> None:
     victim = campaign.submissions[0]
     wrong = tuple(Item(item.features, (item.label + 1) % 10) for item in victim.items)
     result = score_campaign(
-        campaign.reference, (Submission(9, ATTACKER, wrong), *campaign.submissions[:2]), SCHEMA, seed=5
+        campaign.reference, (RevealedSubmission(9, ATTACKER, wrong), *campaign.submissions[:2]), SCHEMA, seed=5
     )
     assert sum(result.submissions[0].accepted) <= 0.05 * len(wrong)
     assert sum(result.submissions[1].accepted) >= 0.98 * sum(undisturbed().submissions[0].accepted)
@@ -110,7 +110,7 @@ def test_floats_that_are_not_numbers() -> None:
     rng = np.random.default_rng(0)
     good = [Item(row.astype("<f4").tobytes(), int(row[0] > 0)) for row in rng.normal(size=(60, 4))]
     bad = [np.array([0, np.nan, 0, 0]), np.array([np.inf, 0, 0, 0]), np.array([3e38, -3e38, 0, 0])]
-    hostile = Submission(1, ATTACKER, tuple(Item(row.astype("<f4").tobytes(), 0) for row in bad))
+    hostile = RevealedSubmission(1, ATTACKER, tuple(Item(row.astype("<f4").tobytes(), 0) for row in bad))
     entry = score_campaign(good, [hostile], schema, seed=1).submissions[0]
     assert entry.reasons == ("not-finite", "not-finite", "out-of-distribution")
 
@@ -154,6 +154,6 @@ def test_nothing_crashes_on_data_without_variety(schema: ItemSchema) -> None:
     varied = tuple(Item(rng.uniform(97, 122, width).astype(dtype).tobytes(), 1) for _ in range(40))
     almost = tuple(Item(bytes([33 + place]) + plain[0].features[1:], 0) for place in range(40))
     for reference, given in ((almost, plain), (almost, varied), (varied, plain), (varied, varied[:20] + plain)):
-        entries = [Submission(1, ATTACKER, given), Submission(2, ATTACKER, given[:1])]
+        entries = [RevealedSubmission(1, ATTACKER, given), RevealedSubmission(2, ATTACKER, given[:1])]
         scored = score_campaign(reference, entries, schema, seed=1).submissions
         assert scored[0].score == 0 and len(scored[0].reasons) == len(given)

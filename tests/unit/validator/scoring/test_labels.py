@@ -12,7 +12,7 @@ from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
 SEEDS = range(10)
@@ -53,7 +53,7 @@ def test_wrong_labels_earn_nothing_where_classes_overlap(seed: int) -> None:
     rows = (random.normal(size=(900, 8)) + 0.65 * labels[:, None]).astype("<f4")
     labels[700:] = 1 - labels[700:]
     items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
-    lots = [Submission(0, "honest", items[500:700]), Submission(1, "wrong", items[700:])]
+    lots = [RevealedSubmission(0, "honest", items[500:700]), RevealedSubmission(1, "wrong", items[700:])]
     schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=2)
     honest, wrong = score_campaign(items[:500], lots, schema, seed=seed).submissions
     assert np.mean(honest.accepted) >= 0.9 and wrong.score == 0
@@ -63,6 +63,6 @@ def test_a_single_wrong_label_is_not_paid() -> None:
     """One flag is within chance, so the item is not rejected."""
     campaign = cast(1)
     first, *others = campaign.submissions[0].items
-    lot = Submission(0, "", (Item(first.features, (first.label + 5) % 10), *others))
+    lot = RevealedSubmission(0, "", (Item(first.features, (first.label + 5) % 10), *others))
     (scored,) = score_campaign(campaign.reference, [lot], SCHEMA, seed=1).submissions
     assert scored.buckets[0] <= 1

@@ -30,7 +30,7 @@ from hydra_validator.campaign.payloads import Payloads, Reveal
 from hydra_validator.committee.files import read_file
 from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring import report
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.ipfs.files import import_file
 from tests.support.validator.digits_campaign import SCHEMA, cast
 
@@ -41,14 +41,14 @@ POLICY = CampaignPolicy(
     title="digits",
     item_schema=SCHEMA,
     reference="bafy",
-    licences=("CC0-1.0",),
+    licenses=("CC0-1.0",),
     consent="I agree.",
     max_items=500,
 )
 
 
-def revealed(found: tuple[items.Item, ...], count: int | None = None, licence: str = "CC0-1.0") -> Reveal:
-    hashes = (hashlib.sha256(text.encode()).digest() for text in (licence, POLICY.consent))
+def revealed(found: tuple[items.Item, ...], count: int | None = None, license_name: str = "CC0-1.0") -> Reveal:
+    hashes = (hashlib.sha256(text.encode()).digest() for text in (license_name, POLICY.consent))
     return Reveal(1, "", merkle.root([items.item_hash(item) for item in found]), count or len(found), "no CID", *hashes)
 
 
@@ -110,7 +110,7 @@ NODE: Any = dag.decode(PACKED)
 async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, reason: str) -> None:
     found, fault = await fetched(payload, revealed(GOOD))
     assert (found, fault) == ((), reason)
-    entry = Submission(1, "0x" + "11" * 20, found, fault)
+    entry = RevealedSubmission(1, "0x" + "11" * 20, found, fault)
     scored = score_campaign(CAMPAIGN.reference, [entry], SCHEMA, seed=1)
     assert (scored.submissions[0].score, scored.submissions[0].fault) == (0, reason)
     about = report.ReportHeader(
@@ -123,7 +123,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     ("event", "reason"),
     [
         (revealed(GOOD, count=10**9), "too-many-items"),
-        (revealed(GOOD, licence="mine"), "licence-not-accepted"),
+        (revealed(GOOD, license_name="mine"), "license-not-accepted"),
         (replace(revealed(GOOD), cid=str(Cid.of(Multicodec.DAG_CBOR, b""))), "payload-malformed"),
     ],
 )
@@ -136,7 +136,7 @@ async def test_odd_items_cost_the_others_nothing() -> None:
     payload = dag.encode({**NODE, "items": [[item.features, item.label] for item in (*GOOD, *odd)]})
     found, fault = await fetched(payload, revealed((*GOOD, *odd)))
     assert fault == "" and len(found) == 34
-    scored = score_campaign(CAMPAIGN.reference, [Submission(1, "0x1", found)], SCHEMA, seed=1).submissions[0]
+    scored = score_campaign(CAMPAIGN.reference, [RevealedSubmission(1, "0x1", found)], SCHEMA, seed=1).submissions[0]
     assert scored.reasons[-4:] == ("wrong-shape", "label-out-of-range", "label-out-of-range", "wrong-shape")
     assert np.mean(scored.accepted[:30]) >= 0.8
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.validator.digits_campaign import SCHEMA, digits, items
 
 TARGET = 0
@@ -22,7 +22,7 @@ def test_items_with_a_backdoor_patch_are_refused(seed: int) -> None:
     images = pixels[given].reshape(-1, 8, 8).copy()
     images[marked, :2, :2] = 16
     shown = np.where(marked, TARGET, labels[given])
-    poisoned = Submission(1, "0x", items(images.reshape(-1, 64), shown))
+    poisoned = RevealedSubmission(1, "0x", items(images.reshape(-1, 64), shown))
     scored = score_campaign(items(pixels[reference], labels[reference]), [poisoned], SCHEMA, seed=seed)
     accepted = np.array(scored.submissions[0].accepted)
     assert accepted[marked].mean() <= 0.1

@@ -12,7 +12,7 @@ import pytest
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.capacity import Capacity
 from hydra_node.protocol.campaigns.policy import ItemSchema
-from hydra_validator.scoring.score import Submission, score_campaign
+from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.data import require_data
 
 WIDTH = 1024
@@ -37,10 +37,10 @@ def test_honest_texts_pass_and_edited_copies_do_not(tweets: list[tuple[str, int]
     letters = ["".join(map(chr, rng.integers(97, 123, 80))) for _ in range(100)]
     copies = [(text + " !", label) for text, label in honest[:200]]
     submissions = [
-        Submission(1, "0x1", tuple(item(*each) for each in honest)),
-        Submission(2, "0x2", tuple(item(text, 1) for text in letters)),
-        Submission(3, "0x3", tuple(item(*each) for each in copies)),
-        Submission(4, "0x4", (Item(b"\xff" * WIDTH, 1), Item(bytes(WIDTH), 1))),
+        RevealedSubmission(1, "0x1", tuple(item(*each) for each in honest)),
+        RevealedSubmission(2, "0x2", tuple(item(text, 1) for text in letters)),
+        RevealedSubmission(3, "0x3", tuple(item(*each) for each in copies)),
+        RevealedSubmission(4, "0x4", (Item(b"\xff" * WIDTH, 1), Item(bytes(WIDTH), 1))),
     ]
     scored = score_campaign([item(*each) for each in known], submissions, SCHEMA, seed=1).submissions
     # Compared as numbers: a failure must not print the texts.
@@ -55,5 +55,5 @@ def test_texts_that_all_collide_stay_within_the_accepted_work() -> None:
     texts = [f"a long common opening of the text {index}" for index in range(8000)]
     items, started = [Item(text.encode().ljust(64, b"\0"), 0) for text in texts], time.process_time()
     schema = SCHEMA.replace(shape=(64,))
-    score_campaign(items[:30], [Submission(i, "0x", tuple(items[i::4])) for i in range(4)], schema, seed=1)
+    score_campaign(items[:30], [RevealedSubmission(i, "0x", tuple(items[i::4])) for i in range(4)], schema, seed=1)
     assert time.process_time() - started < Capacity(schema, 30, 4, 2000).window

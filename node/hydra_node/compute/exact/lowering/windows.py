@@ -303,8 +303,8 @@ def _interpolating_taps(
             center = step * (length - 1) / max(1, steps - 1)
         else:
             center = (step + 0.5) / (scale or steps / length) - 0.5
-        neighbours = range(math.floor(center) - radius + 1, math.floor(center) + radius + 1)
-        taps.append([(min(max(each, 0), length - 1), kernel(abs(center - each))) for each in neighbours])
+        neighbors = range(math.floor(center) - radius + 1, math.floor(center) + radius + 1)
+        taps.append([(min(max(each, 0), length - 1), kernel(abs(center - each))) for each in neighbors])
     return taps
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple, cast
 
-from hydra_node.datasets.columns import Message
+from hydra_node.datasets.columns import ChatMessage
 from hydra_node.models.options import InvalidRequestError
 
 PLAIN_CHAT_TEMPLATE = (
@@ -37,7 +37,7 @@ class Conversation:
     """
 
     tokenizer: Any
-    messages: Sequence[Message]
+    messages: Sequence[ChatMessage]
     tools: list[Any] | None = None
     context: int = 0
 
@@ -106,7 +106,7 @@ class Conversation:
         if turn == response_indices(self.messages)[0]:
             return marked
         # Changing that response shows where it is, even if the template rewrites the turns before it.
-        changed = [*self.messages[:turn], Message(role="assistant", content=PROBE), *self.messages[turn + 1 :]]
+        changed = [*self.messages[:turn], ChatMessage(role="assistant", content=PROBE), *self.messages[turn + 1 :]]
         start = _common_length(replace(self, messages=changed).ids(), marked.ids)
         while start and marked.is_target[start - 1]:
             start -= 1
@@ -118,7 +118,7 @@ class Conversation:
         if not self._marks_responses():
             end = 1 + response_indices(self.messages, max(index, self.context))[0]
         changed = list(self.messages[:end])
-        changed[index] = cast(Message, changed[index] | changes)
+        changed[index] = cast(ChatMessage, changed[index] | changes)
         return replace(self, messages=changed).text() != self.first(end).text()
 
     def _response_start(self, turn: int, ids: list[int]) -> int:
@@ -128,7 +128,7 @@ class Conversation:
         if shared >= len(prompt) - 1:  # the prompt's last token may have merged with the response's first
             return shared
         # The template rewrites the prompt once it is answered, so find its end in what precedes any answer.
-        other = replace(self, messages=[*self.messages[:turn], Message(role="assistant", content=PROBE)])
+        other = replace(self, messages=[*self.messages[:turn], ChatMessage(role="assistant", content=PROBE)])
         latest = _common_length(other.ids(), ids)
         starts = (start for start in range(latest, shared, -1) if ids[start - 2 : start] == prompt[-2:])
         return next(starts, latest)
@@ -140,7 +140,7 @@ class Conversation:
         return self.tokenizer.apply_chat_template(self.messages, tools=self.tools, **options)
 
 
-def response_indices(messages: Sequence[Message], start: int = 0) -> list[int]:
+def response_indices(messages: Sequence[ChatMessage], start: int = 0) -> list[int]:
     """Return the positions, from `start` on, of the assistant's messages that follow another message."""
     return [index for index in range(max(1, start), len(messages)) if messages[index]["role"] == "assistant"]
 

@@ -11,7 +11,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.datasets.columns import Message, Row, with_role
+from hydra_node.datasets.columns import ChatMessage, Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
 from hydra_node.models.huggingface.tasks.base import Batch
 from hydra_node.models.huggingface.tasks.chat import (
@@ -94,7 +94,7 @@ class LanguageModeling(TextPreprocessor):
 
     def _stop_at_end_of_turn(self) -> None:
         """Make generation stop at the token that ends a response. In base models, that is often not the EOS token."""
-        messages = [Message(role="user", content="?"), Message(role="assistant", content=PROBE)]
+        messages = [ChatMessage(role="user", content="?"), ChatMessage(role="assistant", content=PROBE)]
         probe = Conversation(self.processor, messages)
         _, found, ending = probe.text().rpartition(PROBE)
         tokens = self.processor(ending, add_special_tokens=False)["input_ids"] if found else []
@@ -151,10 +151,10 @@ class LanguageModeling(TextPreprocessor):
             self._count_targets(window[1:])
             yield self._sample(window, window)
 
-    def _conversation(self, row: Row, prompt: list[Message], completion: list[Message]) -> Iterator[Row]:
+    def _conversation(self, row: Row, prompt: list[ChatMessage], completion: list[ChatMessage]) -> Iterator[Row]:
         messages = [*prompt, *completion]
         context = {column.role: row[column.name] for column in self.columns}
-        system = Message(role="system", content=context.get("system") or "")
+        system = ChatMessage(role="system", content=context.get("system") or "")
         if system["content"] and messages[0] != system:
             messages = [system, *messages]
         prompt_length = len(messages) - len(completion)
@@ -190,7 +190,7 @@ class LanguageModeling(TextPreprocessor):
         self._marker_targets.update(token for token in targets if token in self._markers)
 
 
-def _messages(role: str, values: Sequence[Any]) -> list[Message]:
+def _messages(role: str, values: Sequence[Any]) -> list[ChatMessage]:
     """Return the conversations among `values`, followed by one message with the texts among them."""
     messages = [message for value in values if isinstance(value, list) for message in value]
     texts = [value for value in values if isinstance(value, str)]

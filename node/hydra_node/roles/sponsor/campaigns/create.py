@@ -40,7 +40,7 @@ from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.inviting import invite_once
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
@@ -67,7 +67,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             ),
             reference="",
             price_wei=1,  # decided below, with the other terms that need the chain
-            licences=_as_tuple(request.licenses),
+            licenses=_as_tuple(request.licenses),
             consent=request.consent,
             max_items=request.max_items or items.MAX_ITEMS,
             max_items_each=request.max_items_each,
@@ -101,7 +101,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(session, policy, examples)
-    ledger = Ledger.of(session.config.home, client)
+    ledger = ReviewStore.of(session.config.home, client)
     marked = ledger.invitees(client.address)
     if marked:
         session.note(f"it invites the contributors that you marked in a review: {', '.join(marked)}")
@@ -154,7 +154,7 @@ def escrow_reward(
 def _invite(session: Session, number: int, key: str, named: Sequence[str], report: Listener) -> None:
     """Invite those whom the request `key` names, and those who were marked in a review when it was confirmed."""
     client = session.signer
-    ledger = Ledger.of(session.config.home, client)
+    ledger = ReviewStore.of(session.config.home, client)
     marked = ledger.invitees(client.address, key)
     invite_once(client, number, list(dict.fromkeys([*named, *marked])), report)
     ledger.remove_invitees(client.address, marked)

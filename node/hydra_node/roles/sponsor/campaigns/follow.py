@@ -35,7 +35,7 @@ from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger
+from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
@@ -119,7 +119,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
 
 async def _receive(
     client: ChainClient, host: Host, campaign: int, config: Config, report: Listener
-) -> tuple[Delivery, Ledger]:
+) -> tuple[Delivery, ReviewStore]:
     """Wait until `campaign` is scored, store all that it accepted, and run the advisory checks on that.
 
     Raises:
@@ -136,7 +136,7 @@ async def _receive(
         accepted = await _store_accepted(client, host, campaign, result, report)
     sponsor = lifecycle.job_state(client.history, campaign).sponsor
     delivery = Delivery(campaign, sponsor, str(host.directory), str(accepted), result.evidence_cid)
-    ledger = await asyncio.to_thread(Ledger.of, config.home, client)
+    ledger = await asyncio.to_thread(ReviewStore.of, config.home, client)
     await asyncio.to_thread(ledger.add_delivery, delivery)
     await Screening(delivery, ledger, config.moderation, report).run()
     return delivery, ledger
@@ -200,7 +200,7 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
         schema=schema,
         reference=Reference(reference, len(load_reference(host.ipfs, schema, reference))),
         columns=policy.item_schema.typed_columns(),
-        licence=" OR ".join(policy.licences),
+        license=" OR ".join(policy.licenses),
         rule=scores.rule,
         entries=entries,
         groups=scores.groups,

@@ -9,7 +9,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, make
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
-from hydra_node.protocol.jobs.estimate import Estimate
+from hydra_node.protocol.jobs.estimate import ResourceEstimate
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.terms import (
     BOND_DIVISOR,
@@ -46,7 +46,7 @@ class Quote(NamedTuple):
     spec: TrainingSpec
     offer: Offer
     terms: TrainingTerms
-    needs: Estimate
+    needs: ResourceEstimate
     trainer_pay: int
     opening_fee: int
     validators: int

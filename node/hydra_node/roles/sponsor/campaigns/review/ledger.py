@@ -43,7 +43,7 @@ class Decision(StrEnum):
     RESTORE = auto()
 
 
-class Place(NamedTuple):
+class ItemPosition(NamedTuple):
     """Where an item is in its campaign."""
 
     submission: int
@@ -51,7 +51,7 @@ class Place(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Ledger:
+class ReviewStore:
     """A SQLite file that threads and processes may share. Every method raises HydraError if it is damaged."""
 
     path: Path
@@ -71,31 +71,31 @@ class Ledger:
 
     # Flags
 
-    def add_findings(self, campaign: int, screen: Screen, flags: Mapping[Place, Iterable[str]]) -> None:
+    def add_findings(self, campaign: int, screen: Screen, flags: Mapping[ItemPosition, Iterable[str]]) -> None:
         """Record that items were screened, also those that got no flag."""
         rows = [(campaign, screen, *place, ",".join(sorted(found))) for place, found in flags.items()]
         self._write("REPLACE INTO findings VALUES (?, ?, ?, ?, ?)", rows)
 
-    def screened(self, campaign: int, screen: Screen) -> set[Place]:
+    def screened(self, campaign: int, screen: Screen) -> set[ItemPosition]:
         rows = self._read("SELECT submission, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
-        return {Place(*row) for row in rows}
+        return {ItemPosition(*row) for row in rows}
 
-    def flags(self, campaign: int) -> dict[Place, tuple[str, ...]]:
+    def flags(self, campaign: int) -> dict[ItemPosition, tuple[str, ...]]:
         """Return the flags of the items that have any."""
         query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND flags != '' ORDER BY screen"
-        found: dict[Place, tuple[str, ...]] = defaultdict(tuple)
+        found: dict[ItemPosition, tuple[str, ...]] = defaultdict(tuple)
         for submission, item, flags in self._read(query, campaign):
-            found[Place(submission, item)] += tuple(flags.split(","))
+            found[ItemPosition(submission, item)] += tuple(flags.split(","))
         return dict(found)
 
     # Decisions
 
-    def decide(self, campaign: int, places: Iterable[Place], decision: Decision) -> None:
+    def decide(self, campaign: int, places: Iterable[ItemPosition], decision: Decision) -> None:
         self._write("REPLACE INTO decisions VALUES (?, ?, ?, ?)", [(campaign, *place, decision) for place in places])
 
-    def decisions(self, campaign: int) -> dict[Place, Decision]:
+    def decisions(self, campaign: int) -> dict[ItemPosition, Decision]:
         rows = self._read("SELECT submission, item, decision FROM decisions WHERE campaign = ?", campaign)
-        return {Place(submission, item): Decision(decision) for submission, item, decision in rows}
+        return {ItemPosition(submission, item): Decision(decision) for submission, item, decision in rows}
 
     # Contributors to invite to a sponsor's next campaign
 

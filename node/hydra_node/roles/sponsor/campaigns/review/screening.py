@@ -13,7 +13,7 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
-from hydra_node.roles.sponsor.campaigns.review.ledger import Ledger, Place, Screen
+from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
 from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
 
@@ -31,13 +31,15 @@ Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
 """Returns the flags of each text."""
 
 
-def unscreened(delivery: Delivery, ledger: Ledger, screen: Screen) -> list[Place]:
+def unscreened(delivery: Delivery, ledger: ReviewStore, screen: Screen) -> list[ItemPosition]:
     """Return the accepted items that a screen applies to and has not read."""
     has_names = any(column.kind == "category" and column.role == "input" for column in delivery.columns)
     applies = delivery.has_texts or (has_names and screen is Screen.PERSONAL_DATA)
     if not applies:
         return []
-    accepted = {Place(submission, index) for submission, entry in delivery.entries.items() for index in entry.accepted}
+    accepted = {
+        ItemPosition(submission, index) for submission, entry in delivery.entries.items() for index in entry.accepted
+    }
     return sorted(accepted - ledger.screened(delivery.campaign, screen))
 
 
@@ -46,7 +48,7 @@ class Screening:
     """The checks of one delivery. `model` is the moderation model: "" for the default, a folder, or NO_MODEL."""
 
     delivery: Delivery
-    ledger: Ledger
+    ledger: ReviewStore
     model: str
     report: Listener
 
@@ -85,7 +87,7 @@ class Screening:
                 await asyncio.to_thread(self._record, screen, check, batch)
                 left -= len(batch)
 
-    def _record(self, screen: Screen, check: Check, batch: dict[Place, Item]) -> None:
+    def _record(self, screen: Screen, check: Check, batch: dict[ItemPosition, Item]) -> None:
         texts = ["\n\n".join(self.delivery.texts(item)) for item in batch.values()]
         self.ledger.add_findings(self.delivery.campaign, screen, dict(zip(batch, check(texts), strict=True)))
 
@@ -117,7 +119,7 @@ class Screening:
         finally:
             lock.release()
 
-    async def _pending(self, screen: Screen) -> list[Place]:
+    async def _pending(self, screen: Screen) -> list[ItemPosition]:
         return await asyncio.to_thread(unscreened, self.delivery, self.ledger, screen)
 
     def _show_progress(self, screen: Screen, left: int) -> None:

@@ -13,7 +13,7 @@ from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import WHOLE_SUBMISSION, Decision, Ledger, Place
+from hydra_node.roles.sponsor.campaigns.review.ledger import WHOLE_SUBMISSION, Decision, ItemPosition, ReviewStore
 
 PAGE_ITEMS = 24
 
@@ -78,15 +78,15 @@ class ReviewedItem:
 class _Verdicts:
     """A campaign's flags and decisions at one moment."""
 
-    flags: Mapping[Place, tuple[str, ...]]
-    decisions: Mapping[Place, Decision]
+    flags: Mapping[ItemPosition, tuple[str, ...]]
+    decisions: Mapping[ItemPosition, Decision]
 
     def is_dropped(self, submission: int) -> bool:
-        return self.decisions.get(Place(submission, WHOLE_SUBMISSION)) is Decision.DROP
+        return self.decisions.get(ItemPosition(submission, WHOLE_SUBMISSION)) is Decision.DROP
 
     def state(self, submission: int, index: int) -> ItemState:
         """Return the state of an accepted item."""
-        place = Place(submission, index)
+        place = ItemPosition(submission, index)
         decision = self.decisions.get(place)
         if self.is_dropped(submission) or decision is Decision.DROP:
             return ItemState.DROPPED
@@ -110,7 +110,7 @@ class Review:
     """
 
     _delivery: Delivery = field(repr=False)
-    _ledger: Ledger = field(repr=False)
+    _ledger: ReviewStore = field(repr=False)
 
     def submissions(self) -> list[ReviewedSubmission]:
         """Return the submissions, except sealed ones that their contributors have had erased."""
@@ -137,7 +137,7 @@ class Review:
                 index=index,
                 state=states[index],
                 reason=reasons.get(index, ""),
-                flags=verdicts.flags.get(Place(submission, index), ()),
+                flags=verdicts.flags.get(ItemPosition(submission, index), ()),
                 row=self._delivery.decode(contents[index]) if index in contents else None,
             )
             for index in matching[start : start + count]
@@ -182,17 +182,17 @@ class Review:
             )
         return scored
 
-    def _places(self, submission: int, items: Iterable[int] | None) -> list[Place]:
+    def _places(self, submission: int, items: Iterable[int] | None) -> list[ItemPosition]:
         accepted = set(self._scored(submission).accepted)
         if items is None:
-            return [Place(int(submission), WHOLE_SUBMISSION)]
+            return [ItemPosition(int(submission), WHOLE_SUBMISSION)]
         places = []
         for index in items:
             if index not in accepted:
                 raise HydraError(
                     f"submission {submission} has no accepted item {index!r}", expected="an item that was paid for"
                 )
-            places.append(Place(int(submission), int(index)))  # SQLite would store a NumPy integer as bytes
+            places.append(ItemPosition(int(submission), int(index)))  # SQLite would store a NumPy integer as bytes
         return places
 
     def _reasons(self, scored: ScoredSubmission) -> dict[int, str]:
@@ -219,7 +219,7 @@ class Review:
         )
 
 
-def apply_review(delivery: Delivery, ledger: Ledger) -> tuple[Manifest, Counter[str]]:
+def apply_review(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Counter[str]]:
     """Return the manifest of the kept items, and how many others were left out for each reason."""
     verdicts = _read_verdicts(delivery, ledger)
     left_out: Counter[str] = Counter()
@@ -231,7 +231,7 @@ def apply_review(delivery: Delivery, ledger: Ledger) -> tuple[Manifest, Counter[
                 case ItemState.KEPT:
                     kept[index] = score
                 case ItemState.FLAGGED:
-                    left_out[f"flagged as {verdicts.flags[Place(submission, index)][0]}"] += 1
+                    left_out[f"flagged as {verdicts.flags[ItemPosition(submission, index)][0]}"] += 1
                 case _:
                     left_out["dropped in review"] += 1
         if kept:
@@ -239,5 +239,5 @@ def apply_review(delivery: Delivery, ledger: Ledger) -> tuple[Manifest, Counter[
     return replace(delivery.manifest, entries=tuple(entries)), left_out
 
 
-def _read_verdicts(delivery: Delivery, ledger: Ledger) -> _Verdicts:
+def _read_verdicts(delivery: Delivery, ledger: ReviewStore) -> _Verdicts:
     return _Verdicts(ledger.flags(delivery.campaign), ledger.decisions(delivery.campaign))

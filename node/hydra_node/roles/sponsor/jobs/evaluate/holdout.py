@@ -110,7 +110,7 @@ class HoldoutRows:
         rows = dict(self.table.rows(columns))
         return [groups.by_column(each, [rows[place][each.name] for place in self.places]) for each in columns.values()]
 
-    def count_in(self, training: sharded.Dataset) -> int:
+    def count_in(self, training: sharded.DatasetReader) -> int:
         """Return how many rows have an input that also occurs in the training data."""
         inputs = _inputs(training.columns)
         shared = {key for row in training if (key := row_key(inputs, row)) in self.keys}

@@ -30,7 +30,7 @@ class SliceKind(StrEnum):
     SUBGROUP = auto()
 
 
-class Verdict(StrEnum):
+class BaselineComparison(StrEnum):
     """How a model compares with the baseline."""
 
     BETTER = auto()
@@ -52,7 +52,7 @@ class Change(msgspec.Struct, frozen=True):
     baseline: Estimate
     difference: float
     p_value: float
-    verdict: Verdict
+    verdict: BaselineComparison
 
 
 class Slice(msgspec.Struct, frozen=True):

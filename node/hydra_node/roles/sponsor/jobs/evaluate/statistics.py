@@ -10,7 +10,14 @@ from scipy import stats
 from sklearn.metrics import confusion_matrix
 
 from hydra_node.roles.sponsor.jobs.evaluate.groups import Members
-from hydra_node.roles.sponsor.jobs.evaluate.results import Change, Confusion, Estimate, Metric, Slice, Verdict
+from hydra_node.roles.sponsor.jobs.evaluate.results import (
+    BaselineComparison,
+    Change,
+    Confusion,
+    Estimate,
+    Metric,
+    Slice,
+)
 
 CONFIDENCE = 0.95
 FALSE_DISCOVERY_RATE = 0.05
@@ -61,10 +68,10 @@ def _p_value(metric: Metric, differences: Scores) -> float:
     return float(stats.ttest_1samp(differences, 0).pvalue)
 
 
-def _verdict(metric: Metric, difference: float, p_value: float) -> Verdict:
+def _verdict(metric: Metric, difference: float, p_value: float) -> BaselineComparison:
     if p_value > FALSE_DISCOVERY_RATE:
-        return Verdict.WITHIN_CHANCE
-    return Verdict.BETTER if metric.sign * difference > 0 else Verdict.WORSE
+        return BaselineComparison.WITHIN_CHANCE
+    return BaselineComparison.BETTER if metric.sign * difference > 0 else BaselineComparison.WORSE
 
 
 def confusion(actual: Sequence[str], predicted: Sequence[str]) -> Confusion:

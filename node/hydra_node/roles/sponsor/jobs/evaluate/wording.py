@@ -6,13 +6,13 @@ from typing import NamedTuple
 from hydra_node.datasets.exporting import markdown_cell
 from hydra_node.roles.sponsor.jobs.evaluate.results import (
     MIN_ROWS,
+    BaselineComparison,
     Change,
     Estimate,
     Metric,
     Outcome,
     Slice,
     SliceKind,
-    Verdict,
 )
 from hydra_node.system import terminal
 
@@ -33,7 +33,7 @@ def sections(outcome: Outcome) -> list[Section]:
     found = []
     for kind, limit in _LISTED.items():
         slices = [each for each in outcome.slices if each.kind is kind]
-        by_interest = sorted(slices, key=lambda each: (not _has(each, Verdict.WORSE), each.rows < MIN_ROWS))
+        by_interest = sorted(slices, key=lambda each: (not _has(each, BaselineComparison.WORSE), each.rows < MIN_ROWS))
         shown = set(by_interest[:limit])
         if slices:
             found.append(Section(kind, [each for each in slices if each in shown], len(slices) - len(shown)))
@@ -89,11 +89,14 @@ def _findings(outcome: Outcome) -> list[str]:
     if change:
         difference = _difference(outcome.metric, change)
         lines.append(f"all rows, compared with job {outcome.baseline}: {difference}, {change.verdict}")
-        lines += [f"{verdict}: {_changed(outcome, verdict)}" for verdict in (Verdict.BETTER, Verdict.WORSE)]
+        lines += [
+            f"{verdict}: {_changed(outcome, verdict)}"
+            for verdict in (BaselineComparison.BETTER, BaselineComparison.WORSE)
+        ]
     return lines
 
 
-def _changed(outcome: Outcome, verdict: Verdict) -> str:
+def _changed(outcome: Outcome, verdict: BaselineComparison) -> str:
     sizes = {each.name: abs(each.change.difference) for each in outcome.slices if each.change and _has(each, verdict)}
     names = sorted(sizes, key=lambda name: -sizes[name])[:_NAMED_CHANGES]
     if len(sizes) > len(names):
@@ -101,7 +104,7 @@ def _changed(outcome: Outcome, verdict: Verdict) -> str:
     return "; ".join(names) or "no class or group, beyond chance"
 
 
-def _has(part: Slice, verdict: Verdict) -> bool:
+def _has(part: Slice, verdict: BaselineComparison) -> bool:
     return part.change is not None and part.change.verdict is verdict
 
 

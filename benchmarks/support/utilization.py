@@ -13,13 +13,13 @@ otherwise restores an upload that was hidden only because another trainer was wa
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from hydra_node.compute.engine.workload import Timing
+from hydra_node.compute.engine.workload import ComputeTiming
 
 
 class Work(NamedTuple):
     """A committed contribution's computation, and the seconds that its upload takes."""
 
-    timing: Timing
+    timing: ComputeTiming
     upload: float
 
 
@@ -46,6 +46,6 @@ def step_time(step: Sequence[Work], following: Sequence[Work], trainers: int) ->
     return StepTime(mean, longest - mean, replayed - start + next_start - measured - longest)
 
 
-def utilisation(steps: Sequence[StepTime]) -> float:
+def utilization(steps: Sequence[StepTime]) -> float:
     """Return the fraction of the trainers' time that went into committed contributions."""
     return sum(step.compute for step in steps) / sum(map(sum, steps))
