@@ -33,7 +33,7 @@ hydra-node campaign create --wallet sponsor --reference "$reference" --title pho
     --max-items 500 --commit-seconds 100 --reveal-seconds 45 --yes --json > "$out/logs/sponsor" &
 sponsor=$!
 campaign=$(await $sponsor sponsor campaign_created campaign)
-hydra-node campaign show "$campaign"
+hydra-node job show "$campaign"
 hydra-node data submit --wallet contributor --campaign "$campaign" --file "$contributed" --yes
 dataset=$(await $sponsor sponsor dataset cid)
 wait $sponsor

@@ -17,13 +17,9 @@ from hydra_node.system.allocator import without_garbage_collection
 _COMMANDS = {
     "balance": "tokens.balance",
     "campaign appeal": "campaign.appeal",
-    "campaign cancel": "campaign.cancel",
     "campaign create": "campaign.create",
     "campaign invite": "campaign.invite",
-    "campaign list": "listing.list_campaigns",
     "campaign review": "review.review",
-    "campaign show": "campaign.show",
-    "campaign wait": "campaign.wait",
     "claim": "tokens.claim",
     "config set": "config.set_",
     "config show": "config.show",
@@ -82,13 +78,13 @@ _COMMANDS = {
 }
 """The module and function in `hydra_node.cli.commands` behind each command."""
 _GROUPS = {
-    "campaign": "Create and manage data campaigns.",
+    "campaign": "Create and review data campaigns; `job` follows them.",
     "config": "View and change default settings.",
     "data": "Submit and store data.",
     "dataset": "Create and download datasets.",
     "device": "Invite phones and browsers to your gateway.",
     "devnet": "Manage a local network.",
-    "job": "Create and manage training jobs.",
+    "job": "Create training jobs; follow jobs and campaigns.",
     "node": "Manage the node that serves a wallet's jobs.",
     "tx": "List transactions and cancel a pending one.",
     "volunteer": "Earn with this computer's spare time.",

@@ -11,13 +11,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
+from hydra_node.chain.contracts.lifecycle import NoSuchJobError
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import background
 from hydra_node.events import Deployed, Listener, NetworkJoined, Plan
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
-from hydra_node.roles.participant.listing import NoSuchJobError, Summary
+from hydra_node.roles.participant.listing import Summary
 from hydra_node.session.arguments import require_type
 from hydra_node.session.config import Config
 from hydra_node.session.node import Node

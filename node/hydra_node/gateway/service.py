@@ -9,7 +9,7 @@ from pathlib import Path
 from aiohttp.web import AbstractRouteDef
 
 from hydra_node.chain.amounts import ETHER, Currency
-from hydra_node.chain.enums import Role
+from hydra_node.chain.enums import Kind, Role
 from hydra_node.client.client import Client
 from hydra_node.daemon.training import limit_source, train_within
 from hydra_node.errors import InvalidOptionError
@@ -26,6 +26,7 @@ from hydra_node.gateway.server import Gateway, is_loopback, link, load_certifica
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
+from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import Node
@@ -96,6 +97,11 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     node = Node(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
+    for number in options.campaigns:
+        if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
+            require_job(chain, number, Kind.CAMPAIGN)
+    if options.job and options.job <= chain.escrow.job_count():
+        require_job(chain, options.job, Kind.TRAINING)
     currency = chain.currency
     budget = _relay_budget(options, currency)
     least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)

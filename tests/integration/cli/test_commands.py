@@ -74,7 +74,6 @@ def test_running_devnet_rejects_another_port(hydra: Command) -> None:
 
 def test_lists_are_initially_empty(hydra: Command) -> None:
     assert last_line(hydra("job", "list", "--json").stdout) == {"event": "jobs", "items": []}
-    assert last_line(hydra("campaign", "list", "--json").stdout) == {"event": "campaigns", "items": []}
     assert last_line(hydra("data", "status", "--json").stdout) == {"event": "submissions", "items": []}
 
 
@@ -158,7 +157,7 @@ def test_a_model_is_not_saved_where_it_would_make_a_repeated_request_pay_again(h
 
 
 def test_unknown_ids_are_reported(hydra: Command, tmp_path: Path) -> None:
-    assert_error(hydra("campaign", "show", "99"), "99", "campaign list")
+    assert_error(hydra("campaign", "review", "99"), "99", "job list")
     assert_error(hydra("job", "show", "99"), "99", "job list")
     assert_error(hydra("job", "export", "99", "--out", str(tmp_path / "model")), "99", "job list")
     assert_error(hydra("job", "export", "99", "--out", str(tmp_path / "none" / "model")), "does not exist")
@@ -403,7 +402,7 @@ def test_invalid_job_is_rejected_before_escrow(home: Path, hydra: Command, balan
 
 @pytest.mark.parametrize(
     ("options", "named"),
-    [(["--job", "99"], "job 99 not found"), (["--device", "gpu"], "device 'gpu' is not available")],
+    [(["--job", "99"], "no campaign or job 99"), (["--device", "gpu"], "device 'gpu' is not available")],
 )
 def test_nothing_is_staked_if_training_cannot_start(
     hydra: Command, balances: Balances, options: list[str], named: str
@@ -438,22 +437,26 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     assert [event["event"] for event in events] == ["campaign_created", "in_background"]
     assert hydra("node", "stop").returncode == 0
     number = str(events[0]["campaign"])
-    fields = last_line(hydra("campaign", "show", number, "--json").stdout)
+    fields = last_line(hydra("job", "show", number, "--json").stdout)
     assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "forming"
     assert "unavailable" in fields["policy"]
-    shown = hydra("campaign", "show", number).stdout
+    shown = hydra("job", "show", number).stdout
     refundable = format_timestamp(fields["refundable_at"])
     assert "deposited: 50 HYDRA" in shown and refundable in shown and "validator fee: 2.5 HYDRA" in shown
     assert "state: forming" not in shown
-    assert_error(hydra("job", "cancel", number, "--yes"), "job list")
-    listed = last_line(hydra("campaign", "list", "--json").stdout)["items"]
-    known = {"campaign": int(number), "title": "unavailable (no provider)", "deposited_wei": 50 * 10**18}
+    assert_error(
+        hydra("job", "export", number, "--out", str(home / "model")),
+        f"{number} is a campaign",
+        f"dataset pull campaign:{number}",
+    )
+    listed = last_line(hydra("job", "list", "--json").stdout)["items"]
+    known = {"job": int(number), "kind": "campaign", "title": "unavailable (no provider)", "deposited_wei": 50 * 10**18}
     assert known.items() <= listed[-1].items()
     skip_time(client_of(home, "me"), 8 * fields["window_seconds"])
-    waited = hydra("campaign", "wait", number)
-    assert waited.returncode == 2 and f"hydra-node campaign show {number}" in waited.stdout
+    waited = hydra("job", "wait", number)
+    assert waited.returncode == 2 and f"hydra-node job show {number}" in waited.stdout
     assert "too few validators accepted it" in waited.stderr
-    assert "50 HYDRA refunded" in hydra("campaign", "cancel", number, "--yes").stdout
+    assert "50 HYDRA refunded" in hydra("job", "cancel", number, "--yes").stdout
 
 
 def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:

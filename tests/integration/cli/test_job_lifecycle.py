@@ -71,6 +71,7 @@ def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command,
     assert hydra("job", "cancel", str(job), "--yes", "--wallet", "tom").returncode == 2
     assert json.loads(hydra("job", "cancel", str(job), "--yes", "--json").stdout)["amount_wei"] > 1999 * HYDRA
     assert "canceled" in hydra("job", "list").stdout
+    assert f"{job} is a training job, not a campaign" in hydra("campaign", "review", str(job)).stderr
     assert hydra("unstake", "100 HYDRA", "--wallet", "vera").returncode == 0
 
 

@@ -33,7 +33,7 @@ def advance_time(home: Path, timestamp: int) -> None:
 
 @pytest.mark.usefixtures("campaign")
 def test_campaign_list_shows_titles(hydra: Command) -> None:
-    assert TITLE in hydra("campaign", "list").stdout
+    assert TITLE in hydra("job", "list").stdout
 
 
 def test_interrupt_before_reveal_exits_promptly_and_resumes(
@@ -137,7 +137,7 @@ def test_a_link_is_made_used_and_listed(home: Path, hydra: Command, campaign: st
     assert "no unused invitation" in hydra(*invite, made["key"], "--revoke").stderr
     assert client_of(home, "sponsor").address in hydra(*invite, "sponsor").stdout
     assert "revoked" in hydra(*invite, "sponsor", "--revoke").stdout
-    shown = hydra("campaign", "show", campaign).stdout
+    shown = hydra("job", "show", campaign).stdout
     for expected in (made["key"], "items wanted: 100", "items submitted: 30", "pay expected: ", "8 x 8"):
         assert expected in shown
     assert "dtype" not in shown

@@ -163,7 +163,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert metrics["after"]["accuracy"] > 0.5
     assert job.export(tmp_path / "model").metrics == metrics
     assert [each.state for each in (*ada.campaigns(), *ada.jobs())] == ["settled", "settled"]
-    with pytest.raises(HydraError, match="not found"):
+    with pytest.raises(HydraError, match="is a campaign"):
         ada.job(campaign.number)
 
 

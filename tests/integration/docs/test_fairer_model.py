@@ -92,7 +92,7 @@ def test_a_campaign_can_be_named_wherever_data_is(folder: Path) -> None:
     assert f"{BANK_ROWS} of the {rows} test rows also occur" in outcome.warnings[0]
     following = client.create_campaign(CampaignRequest(reference="campaign:2", reward=100))
     assert sum(group.reference for group in following.status().coverage) == rows
-    with pytest.raises(HydraError, match="not found"):
+    with pytest.raises(HydraError, match="1 is a training job"):
         client.dataset("campaign:1")
     environment = {"HYDRA_HOME": str(folder / HOME), "HYDRA_PASSWORD": PASSWORD}
     scored = CliRunner().invoke(validator, "score --reference campaign:2", env=environment, catch_exceptions=False)

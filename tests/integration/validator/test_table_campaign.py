@@ -54,7 +54,7 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
         return done.stdout
 
     async def wanted_group() -> dict[str, object]:
-        return dict(json.loads((await hydra("campaign", "show", 1, "--json")).splitlines()[-1])["items"][0])
+        return dict(json.loads((await hydra("job", "show", 1, "--json")).splitlines()[-1])["items"][0])
 
     def is_open() -> bool:
         client.history.refresh()

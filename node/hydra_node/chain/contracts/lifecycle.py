@@ -25,6 +25,10 @@ RETENTION_DAYS = 30
 T = TypeVar("T")
 
 
+class NoSuchJobError(HydraError):
+    """No job, campaign or submission has this number."""
+
+
 class JobEndedError(HydraError):
     """A job ended before the awaited event."""
 
@@ -101,10 +105,28 @@ def end_reason(history: EventStore, job_id: int) -> str:
     return "the validators reached no result" if job.has_work else "nobody took part"
 
 
+def no_such_job(number: int) -> NoSuchJobError:
+    """Return the error for a number that belongs to neither a job nor a campaign."""
+    return NoSuchJobError(f"there is no campaign or job {number} on this chain", remedy="see: hydra-node job list")
+
+
+def wrong_kind(number: int, actual: Kind) -> NoSuchJobError:
+    """Return the error for a campaign's number where a training job's is needed, or the reverse."""
+    if actual == Kind.CAMPAIGN:
+        what = f"{number} is a campaign, not a training job"
+        save = f"to save its data: hydra-node dataset pull campaign:{number} --out FOLDER"
+        method = f"Client.campaign({number})"
+    else:
+        what = f"{number} is a training job, not a campaign"
+        save = f"to save its model: hydra-node job export {number} --out FOLDER"
+        method = f"Client.job({number})"
+    return NoSuchJobError(what, remedy=f"see: hydra-node job show {number}; {save}; in Python: {method}")
+
+
 def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
     event = history.latest(kind, job_id=job_id)
     if event is None:
-        raise HydraError(f"there is no campaign or job {job_id}", remedy="see: hydra-node job list")
+        raise no_such_job(job_id)
     return event
 
 

@@ -1,16 +1,14 @@
 """`hydra-node campaign`: create and manage data campaigns."""
 
 from dataclasses import asdict, dataclass
-from typing import Annotated, Any
+from typing import Annotated
 
 import segno
 import typer
 
 from hydra_node.cli.console.client_options import (
-    ChainOptions,
     NodeOptions,
     SignerOptions,
-    SwarmOptions,
     open_client,
 )
 from hydra_node.cli.console.data_options import FORMATS, ClassesOption, PersonalDataOption, ScaleOption, SchemaOptions
@@ -18,10 +16,8 @@ from hydra_node.cli.console.options import (
     NumberArgument,
     RequestIdOption,
 )
-from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
-from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
-from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.roles.participant.listing import UNAVAILABLE
+from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.scoring import ScoringOptions
 from hydra_node.roles.sponsor.campaigns.request import CONSENT, CampaignRequest
 
 
@@ -123,7 +119,7 @@ def invite(
     Example: hydra-node campaign invite 1 --max-items 50 --gateway https://gateway.example.org
     """
     if revoke and (address is None or max_items or gateway):
-        raise typer.BadParameter("--revoke takes only an invitation's key, as listed by `campaign show`")
+        raise typer.BadParameter("--revoke takes only an invitation's key, as listed by `job show`")
     campaign = open_client(output, signer).campaign(number)
     if revoke and address is not None:
         campaign.revoke_invitation(address)
@@ -139,71 +135,9 @@ def invite(
             output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")
 
 
-def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
-    """Resume a campaign and wait for its dataset.
-
-    Also works after the campaign has ended: validators keep its data for 30 days.
-
-    Example: hydra-node campaign wait 1
-    """
-    open_client(output, node).campaign(number).wait()
-
-
-def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
-    """Cancel a campaign. Submissions that were already committed are still scored and paid.
-
-    Also ends and refunds an overdue campaign, which validators normally do.
-
-    Example: hydra-node campaign cancel 1
-    """
-    open_client(output, signer).campaign(number).cancel()
-
-
 def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
     """Pay all validators to score a campaign again. Keep serving your data meanwhile.
 
     Example: hydra-node campaign appeal 1
     """
     open_client(output, signer).campaign(number).appeal()
-
-
-def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Show a campaign's policy, escrow, deadlines, submissions, and coverage by group.
-
-    Example: hydra-node campaign show 1
-    """
-    client = open_client(output, chain, swarm)
-    status = client.campaign(number).status()
-    fields = labeled_state(vars(status))
-    del fields["policy"], fields["coverage"], fields["invitations"]
-    wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
-    fields = {"number": number} | wanted | fields
-    output.details("campaign", fields, client.session.reader.currency)
-    if status.invitations:
-        columns = ("key", "contributor", "used_items", "max_items", "paid_first")
-        rows = [[getattr(each, name) for name in columns] for each in status.invitations]
-        output.table("invitations", columns, rows, "")
-    if status.policy:
-        show_coverage(output, status.coverage)
-
-
-def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
-    hidden = ("item_schema", "version", "wants", "reference_counts")
-    fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
-    fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
-    fields["instructions"] = " ".join(policy.instructions.split()) or None
-    fields["languages"] = policy.languages or None
-    fields["columns"] = []
-    for column in policy.item_schema.typed_columns():
-        text = f"{column.name!r}: {column.describe()}"
-        if column.kind == "image":
-            text += f" of {column.shape[1]} x {column.shape[0]} pixels"
-        elif column.kind == "array":
-            text = f"{column.name!r}: {' x '.join(map(str, column.shape))} numbers"
-        elif column.kind in ("text", "messages"):
-            text += f" of up to {column.shape[0]:,} bytes"
-        elif column.kind == "category" and column.role == "input":
-            text += " or a new name"
-        fields["columns"].append(text)
-    fields["class_names"] = list(policy.item_schema.class_names)
-    return fields

@@ -1,4 +1,4 @@
-"""`hydra-node job`: create and manage training jobs."""
+"""`hydra-node job`: manage training jobs. `wait`, `cancel` and `show` also take the number of a campaign."""
 
 import re
 from dataclasses import asdict
@@ -7,6 +7,8 @@ from typing import Annotated, Any
 
 import typer
 
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.client_options import (
     ChainOptions,
     FetchOptions,
@@ -16,34 +18,46 @@ from hydra_node.cli.console.client_options import (
     SwarmOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import ColumnOptions, GroupByOption, TestOption
+from hydra_node.cli.console.data_options import (
+    ColumnOptions,
+    GroupByOption,
+    TestOption,
+)
 from hydra_node.cli.console.options import (
     NumberArgument,
     reject_conflicts,
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
-from hydra_node.client.jobs import Job
+from hydra_node.cli.console.scoring import show_coverage
+from hydra_node.client.campaigns import Campaign
+from hydra_node.client.client import Client
+from hydra_node.client.jobs import Job, JobStatus
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.participant.listing import UNAVAILABLE
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.roles.participant.campaign_status import CampaignStatus
+from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
 
 
 def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
-    """Follow a job until it is settled, and store its model on this node.
+    """Follow a job or campaign to its end, and store its model or dataset on this node.
+
+    Also works after the end: validators keep the result for 30 days.
 
     Example: hydra-node job wait 2
     """
-    open_client(output, node).job(number).wait()
+    _handle(open_client(output, node), number).wait()
 
 
 def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
-    """Cancel your job. It ends at once if training has not begun, and otherwise after a paid notice period.
+    """Cancel your job or campaign.
 
-    Also ends and refunds an overdue job, which validators normally do.
+    A job ends at once if training has not begun, and otherwise after a paid notice period. A campaign still scores and
+    pays what was already submitted. Also ends and refunds an overdue job or campaign, which validators normally do.
 
     Example: hydra-node job cancel 2
     """
-    open_client(output, signer).job(number).cancel()
+    _handle(open_client(output, signer), number).cancel()
 
 
 def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
@@ -55,12 +69,26 @@ def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutp
 
 
 def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """Show a job's model, dataset, escrow, terms, progress and trainers.
+    """Show the terms, escrow and progress of a job or campaign.
 
     Example: hydra-node job show 2
     """
     client = open_client(output, chain, swarm)
-    status = client.job(number).status()
+    status = _handle(client, number).status()
+    currency = client.session.reader.currency
+    if isinstance(status, JobStatus):
+        _print_job(output, status, currency)
+    else:
+        _print_campaign(output, status, currency)
+
+
+def _handle(client: Client, number: int) -> Job | Campaign:
+    if kind_of(client.session.reader, number) == Kind.CAMPAIGN:
+        return client.campaign(number)
+    return client.job(number)
+
+
+def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
     spec = status.spec
     fields: dict[str, Any] = {"title": None, **labeled_state(vars(status))}
     del fields["spec"], fields["pay"]
@@ -72,7 +100,7 @@ def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, outpu
         fields["steps"] = status.steps * spec.inner_steps
         fields["certified_steps"] = status.certified_steps * spec.inner_steps
         fields["global_batch"] = spec.global_batch // spec.inner_steps
-    output.details("job", fields, client.session.reader.currency)
+    output.details("job", fields, currency)
     for each in status.pay:
         output.note(f"{each['account']}: {each['explanation']}")
 
@@ -86,6 +114,43 @@ def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
         "local_steps": spec.inner_steps,
         **{name: getattr(spec, name) for name in ("global_batch", "min_trainers", "audit_rate", "codec")},
     }
+
+
+def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) -> None:
+    """Print a campaign's policy, escrow, deadlines, submissions, and coverage by group."""
+    fields = labeled_state(vars(status))
+    del fields["policy"], fields["coverage"], fields["invitations"]
+    wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
+    fields = {"number": status.number} | wanted | fields
+    output.details("campaign", fields, currency)
+    if status.invitations:
+        columns = ("key", "contributor", "used_items", "max_items", "paid_first")
+        rows = [[getattr(each, name) for name in columns] for each in status.invitations]
+        output.table("invitations", columns, rows, "")
+    if status.policy:
+        show_coverage(output, status.coverage)
+
+
+def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
+    hidden = ("item_schema", "version", "wants", "reference_counts")
+    fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
+    fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
+    fields["instructions"] = " ".join(policy.instructions.split()) or None
+    fields["languages"] = policy.languages or None
+    fields["columns"] = []
+    for column in policy.item_schema.typed_columns():
+        text = f"{column.name!r}: {column.describe()}"
+        if column.kind == "image":
+            text += f" of {column.shape[1]} x {column.shape[0]} pixels"
+        elif column.kind == "array":
+            text = f"{column.name!r}: {' x '.join(map(str, column.shape))} numbers"
+        elif column.kind in ("text", "messages"):
+            text += f" of up to {column.shape[0]:,} bytes"
+        elif column.kind == "category" and column.role == "input":
+            text += " or a new name"
+        fields["columns"].append(text)
+    fields["class_names"] = list(policy.item_schema.class_names)
+    return fields
 
 
 def export(

@@ -1,31 +1,19 @@
-"""`hydra-node job list` and `campaign list`."""
+"""`hydra-node job list`, which starts faster without the imports of the other job commands."""
 
+from hydra_node.chain.enums import Kind
 from hydra_node.cli.console.client_options import ChainOptions, SwarmOptions, open_client
 from hydra_node.cli.console.output import Output, labeled_state
-from hydra_node.client.client import Client
-from hydra_node.roles.participant.listing import Summary
+from hydra_node.roles.participant.listing import summaries
 
 
 def list_jobs(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """List the training jobs on this chain.
+    """List the training jobs and the campaigns on this chain.
 
     Example: hydra-node job list
     """
     client = open_client(output, chain, swarm)
-    _print_table(client, output, "job", client.jobs())
-
-
-def list_campaigns(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
-    """List the campaigns on this chain.
-
-    Example: hydra-node campaign list
-    """
-    client = open_client(output, chain, swarm)
-    _print_table(client, output, "campaign", client.campaigns())
-
-
-def _print_table(client: Client, output: Output, noun: str, summaries: list[Summary]) -> None:
-    columns = (noun, "title", "state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
-    rows = [list(labeled_state(vars(each)).values()) for each in summaries]
-    empty = f"no {noun}s yet; to create one, see: hydra-node {noun} create --help"
-    output.table(f"{noun}s", columns, rows, empty, client.session.reader.currency)
+    found = summaries(client.session, Kind.TRAINING, Kind.CAMPAIGN)
+    columns = ("job", "kind", "title", "state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
+    rows = [list(labeled_state(vars(each)).values()) for each in found]
+    empty = "no jobs or campaigns yet; to create a job, see: hydra-node job create --help"
+    output.table("jobs", columns, rows, empty, client.session.reader.currency)

@@ -2,8 +2,8 @@
 
 from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
+from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.events.store import EventStore
-from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
@@ -17,7 +17,7 @@ def campaign_terms(history: EventStore, campaign: int) -> CampaignTerms:
     """Return a campaign's limits and bond. Raises HydraError."""
     opened = history.find(CampaignOpened, job_id=campaign)
     if not opened:
-        raise HydraError(f"there is no campaign {campaign} on this chain", remedy="see: hydra-node campaign list")
+        raise wrong_kind(campaign, opening(history, campaign).kind)
     return opened[0].terms
 
 

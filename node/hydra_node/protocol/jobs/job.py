@@ -7,10 +7,10 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, open_program, open_samples, program_files
@@ -115,17 +115,17 @@ def load_spec(
     """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
     history = client.history
     history.refresh()
-    opened = history.find(JobOpened, job_id=job_id)
-    if not opened or opened[0].kind != Kind.TRAINING:
-        raise HydraError(f"there is no training job {job_id} on this chain", remedy="see: hydra-node job list")
+    opened = opening(history, job_id)
+    if opened.kind != Kind.TRAINING:
+        raise wrong_kind(job_id, opened.kind)
     terms = client.training.terms(job_id)
-    cid = Cid.parse(opened[0].terms.spec_cid)
+    cid = Cid.parse(opened.terms.spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     if cid_of(document) != cid:  # thousands of tiny blocks would time out for some jurors, and not for others
         raise HydraError(
             f"the spec of job {job_id} is split unusually", expected="the layout of `ipfs add --cid-version=1`"
         )
-    spec = parse_published(document, opened[0].terms.spec_hash)
+    spec = parse_published(document, opened.terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
     if (spec.steps, spec.min_trainers) != (terms.steps, terms.min_trainers):
         raise HydraError(

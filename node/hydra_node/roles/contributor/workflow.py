@@ -93,7 +93,7 @@ def submit(
 def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admission:
     client.history.refresh()
     if has_closed(client, campaign):
-        raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node campaign list")
+        raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
     if link_key is None:
         return find_admission(client.history, campaign, client.address)
     admission = find_admission(client.history, campaign, client.address, link_key.address)

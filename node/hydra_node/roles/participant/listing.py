@@ -6,11 +6,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state, opening, phase_of
+from hydra_node.chain.contracts.lifecycle import job_state, no_such_job, opening, phase_of, wrong_kind
 from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.errors import HydraError
 from hydra_node.events import Busy
 from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
@@ -18,20 +17,22 @@ from hydra_node.session.session import Session
 from hydra_node.system.filesystem import private_directory, write_private
 
 UNAVAILABLE = "unavailable (no provider)"
-NOUN = {Kind.CAMPAIGN: "campaign", Kind.TRAINING: "job"}
 RETRY_SECONDS = 3600
 """How long peers are not asked again for the title of an ended job that none of them had."""
 
 
-class NoSuchJobError(HydraError):
-    """No job, campaign or submission has this number."""
-
-
 @dataclass(frozen=True)
 class Summary:
-    """A job or campaign in a list. `state` is a word for programs, such as "active", and `phase` a text for people."""
+    """A job or campaign in a list.
+
+    Attributes:
+        kind: "training" or "campaign". Both kinds share one sequence of numbers.
+        state: A word for programs, such as "active".
+        phase: What is happening, as a text for people.
+    """
 
     number: int
+    kind: str
     title: str
     state: str
     phase: str
@@ -41,21 +42,28 @@ class Summary:
     sponsor: str
 
 
+def kind_of(client: ChainClient, number: int) -> Kind:
+    """Return whether a number belongs to a training job or to a campaign. Raises NoSuchJobError."""
+    require_type("number", number, int)
+    if not 1 <= number <= client.escrow.job_count():
+        raise no_such_job(number)
+    return client.escrow.job(number).kind
+
+
 def require_job(client: ChainClient, number: int, kind: Kind) -> None:
     """Raise NoSuchJobError unless `number` is the ID of a job of this kind."""
-    require_type("number", number, int)
-    if not 1 <= number <= client.escrow.job_count() or client.escrow.job(number).kind != kind:
-        noun = NOUN[kind]
-        raise NoSuchJobError(f"{noun} {number} not found on this chain", remedy=f"see: hydra-node {noun} list")
+    actual = kind_of(client, number)
+    if actual != kind:
+        raise wrong_kind(number, actual)
     client.history.refresh()
 
 
-def summaries(session: Session, kind: Kind) -> list[Summary]:
-    """Return all jobs of one kind, oldest first."""
+def summaries(session: Session, *kinds: Kind) -> list[Summary]:
+    """Return all jobs of these kinds, oldest first."""
     client = session.reader
     client.history.refresh()
     projection = projection_of(client.history)
-    jobs = {number: job for number, job in projection.jobs.items() if job.kind == kind}
+    jobs = {number: job for number, job in projection.jobs.items() if job.kind in kinds}
     titles = {number: _cached_title(session, number) for number in jobs}
     missing = [number for number in jobs if titles[number] is None]
     if missing:
@@ -65,11 +73,13 @@ def summaries(session: Session, kind: Kind) -> list[Summary]:
     now = chain_time(client.rpc)
     found = []
     for number, job in jobs.items():
-        state, phase = job.state.name.lower(), str(phase_of(projection, now, number))
+        kind = job.kind.name.lower()
+        state = job.state.name.lower()
+        phase = str(phase_of(projection, now, number))
         ledger = client.escrow.ledger(number)
         paid = ledger.total + ledger.fee_spent
         found.append(
-            Summary(number, titles[number] or "", state, phase, job.reward, paid, ledger.refunded, job.sponsor)
+            Summary(number, kind, titles[number] or "", state, phase, job.reward, paid, ledger.refunded, job.sponsor)
         )
     return found
 

@@ -52,7 +52,7 @@ async def wait_for_replication(client: ChainClient, job: int, report: Listener) 
     if state.ended_at:
         return
     if state.kind == Kind.CAMPAIGN:
-        noun, result, command = "campaign", "accepted data", f"campaign wait {job}"
+        noun, result, command = "campaign", "accepted data", f"job wait {job}"
     else:
         noun, result, command = "job", "model", f"job export {job} --out FOLDER"
     text = (

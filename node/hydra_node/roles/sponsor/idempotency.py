@@ -9,13 +9,12 @@ from typing import Any
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts import actions
-from hydra_node.chain.contracts.lifecycle import current_phase
+from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.events import (
     CampaignCreated,
     JobCreated,
 )
-from hydra_node.roles.participant.listing import NOUN
 from hydra_node.session.session import Session
 
 _AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "bond")
@@ -84,8 +83,9 @@ def resume_opening(session: Session, key: str) -> int | None:
     if number is None:
         return None
     job = client.escrow.job(number)
+    name = display_name(job.kind, number)
     text = (
-        f"this request has already opened {NOUN[job.kind]} {number} ({current_phase(client, number)}), so nothing "
+        f"this request has already opened {name} ({current_phase(client, number)}), so nothing "
         "more is escrowed; to open another, add --request-id with a new name"
     )
     if job.kind == Kind.CAMPAIGN:

@@ -80,7 +80,7 @@ def review(session: Session, number: int) -> Review:
     if job.sponsor != client.address:
         raise HydraError(f"only its sponsor can review campaign {number}", expected=f"the wallet of {job.sponsor}")
     if not job.ended_at:
-        command = client.command(f"campaign wait {number}")
+        command = client.command(f"job wait {number}")
         raise HydraError(f"campaign {number} has not ended yet", remedy=f"wait for it: {command}")
 
     async def fetch(report: Listener) -> Review:

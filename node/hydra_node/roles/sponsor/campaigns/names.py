@@ -83,6 +83,6 @@ def _campaign_number(source: Source) -> int | None:
         return None
     digits = name.removeprefix(_CAMPAIGN)
     if not re.fullmatch("[0-9]{1,18}", digits):
-        remedy = "see: hydra-node campaign list"
+        remedy = "see: hydra-node job list"
         raise InvalidOptionError(f"invalid name {name!r}", expected="a number, as in campaign:1", remedy=remedy)
     return int(digits)
