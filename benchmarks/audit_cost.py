@@ -30,9 +30,10 @@ from benchmarks.support import result
 from benchmarks.support.result import Row
 from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
 from examples.demo.cluster import SPONSOR, Cluster, Node
-from hydra_node.compute.spec import UNKNOWN_DIGEST, make, parse
-from hydra_node.models.hyperparameters import AUDIT_RATE
+from harness.data import UNKNOWN_DIGEST
+from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing
+from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 from hydra_node.system.supervisor import Event
 from hydra_validator.audit.timing import AuditTiming
 
@@ -67,7 +68,7 @@ CASES = {
 def default_terms(case: Case) -> tuple[AuditTiming, pricing.Price]:
     """Plan a job like `job create --min-trainers N` under the profile `public`. It assumes equal machines."""
     trainers = len(case.speeds)
-    spec = make(
+    spec = TrainingSpec.make(
         dataset="dataset",
         program="program",
         first_gradient=UNKNOWN_DIGEST,
@@ -77,10 +78,10 @@ def default_terms(case: Case) -> tuple[AuditTiming, pricing.Price]:
         steps=case.steps,
         global_batch=round(60 * SAMPLES_PER_S * trainers),
         min_trainers=trainers,
-        audit_rate=AUDIT_RATE,
+        audit_rate=DEFAULT_AUDIT_RATE,
     )
     market = pricing.Market(MAINNET, case.validators, HYDRA, 40 * HYDRA, 100 * HYDRA, highest_stake=10**5 * HYDRA)
-    price = pricing.price(spec, SAMPLES_PER_S, market, pricing.Choices(REWARD))
+    price = pricing.price(spec, SAMPLES_PER_S, market, REWARD)
     window = max(3600, estimate.TIME_MARGIN * estimate.audit_window(spec, SAMPLES_PER_S))
     return AuditTiming(spec, price.terms, pace.clock_of(MAINNET), 2 * 86_400, window, SAMPLES_PER_S), price
 

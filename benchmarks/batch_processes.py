@@ -24,6 +24,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import Contribution
@@ -37,7 +38,7 @@ from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.engine.throttle import Throttle
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models import builtin, packaging
 from hydra_node.models.recipe import SmallModel
 from hydra_node.p2p.host import Host
@@ -73,7 +74,7 @@ class Run:
         return 128 if self.case == "small" else 2048
 
     def spec(self, seed: int, counts: Counts) -> TrainingSpec:
-        return make(
+        return TrainingSpec.make(
             dataset="none",
             program="none",
             first_gradient=UNKNOWN_DIGEST,

@@ -30,11 +30,12 @@ from typing import Any, cast
 import numpy as np
 
 from benchmarks.support import result
+from harness.data import UNKNOWN_DIGEST
 from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import Gradient, empty_trace
-from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.gateway.compute.pool import ComputeOptions
 from hydra_node.gateway.devices import DEFAULT_CAP
 from hydra_node.gateway.pay.bonds import WageTerms
@@ -59,7 +60,7 @@ UNITS = {"first_bond": "h", "all_bonds": "h"}
 
 
 def default_job(native_seconds: float) -> StoredJob:
-    spec = make(
+    spec = TrainingSpec.make(
         dataset="simulated",
         program="simulated",
         first_gradient=UNKNOWN_DIGEST,
@@ -72,7 +73,7 @@ def default_job(native_seconds: float) -> StoredJob:
         min_trainers=2,
         browsers=True,
     )
-    return StoredJob(1, spec, pricing.price(spec, ROWS / native_seconds, MARKET, pricing.Choices(REWARD)).terms)
+    return StoredJob(1, spec, pricing.price(spec, ROWS / native_seconds, MARKET, REWARD).terms)
 
 
 def constant_model(size: int) -> Any:

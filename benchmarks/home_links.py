@@ -76,6 +76,7 @@ from harness.data import PLAYS, SUPPORT_REQUESTS, find
 from harness.homes import Home, Homes, Public, relayed_bytes
 from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
+from harness.planning import store_program
 from harness.processes import receive
 from hydra_node.compute.engine.evaluate import evaluate, read_checkpoint
 from hydra_node.compute.engine.workload import ComputeTiming
@@ -84,10 +85,10 @@ from hydra_node.compute.spec import TrainingSpec, parse, vector_format
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs.job import final_checkpoint
-from hydra_node.roles.sponsor.jobs import planner
 from hydra_node.system import allocator
 
 MODE = result.Mode.PAID
@@ -314,7 +315,7 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
         note("planning the same job for one trainer")
         alone = TrainingOptions(lora=LORA_RANK, min_trainers=1, seed=arguments.seed)
         dataset = importing.create(ipfs, str(arguments.data), ReadOptions(), license_name="unknown", report=note)
-        spec = planner.store(ipfs, planner.draft(ipfs, arguments.model, dataset, alone, note), alone)
+        spec = store_program(ipfs, draft_model(ipfs, arguments.model, dataset, alone, note), alone)
         assert spec.validation_split == trained.spec.validation_split, "both must hold out the same samples"
         program = open_program(ipfs, spec)
         training, validation = open_samples(ipfs, program).split(spec)

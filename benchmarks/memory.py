@@ -25,6 +25,7 @@ from pathlib import Path
 import numpy as np
 
 from benchmarks.support import result
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import frozen, profiler
@@ -32,7 +33,7 @@ from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import MAX_OPERATIONS, load_program
 from hydra_node.compute.optim.optimizers import Optimizer
-from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.system.filesystem import folder_on_disk
 
 MODE = result.Mode.LOCAL
@@ -115,7 +116,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
 def run_hydra(options: argparse.Namespace, folder: Path, counts: dict[str, int]) -> Figures:
     optimizer = {"name": "adamw", "lr": LEARNING_RATE}
     unused = {"dataset": "none", "program": "none", "first_gradient": UNKNOWN_DIGEST, "seed": 0, "audit_rate": 0}
-    spec = make(optimizer=optimizer, global_batch=1, steps=options.steps, **unused, **counts)
+    spec = TrainingSpec.make(optimizer=optimizer, global_batch=1, steps=options.steps, **unused, **counts)
     program = load_program(spec, folder.iterdir())
     model = FlatModel.of(program, options.device, options.threads)
     adamw = Optimizer(spec.optimizer, model.size, spec.steps, threads=options.threads)

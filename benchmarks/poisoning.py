@@ -54,7 +54,7 @@ def chance_of_being_caught(job: Job, samples: int, lies: int) -> float:
         samples: The samples that each lie claims. A leader that wants to stay unseen claims only one.
         lies: The number of false steps.
     """
-    terms = pricing.price(job.spec, SAMPLES_PER_SECOND, MARKET, pricing.Choices(reward=1000 * TOKEN)).terms
+    terms = pricing.price(job.spec, SAMPLES_PER_SECOND, MARKET, reward=1000 * TOKEN).terms
     step_is_spared = 1 - deterrence.covered_steps(job.spec, 1 / MARKET.validators) / job.spec.steps
     contribution_is_spared = 1 - deterrence.replay_probability(terms, samples)
     return 1 - (step_is_spared * contribution_is_spared) ** (MARKET.validators * lies)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 import numpy as np
 from torch import nn
 
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.manifest import Bucket
@@ -15,7 +16,7 @@ from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.engine.tab_memory import PHONE_BYTES
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Loss
-from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models import builtin
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss
 from hydra_node.models.huggingface import base_model
@@ -104,7 +105,7 @@ def _program(
 ) -> Program:
     traced = trace(module, loss, feeds, [Bucket.of(length, micro_batch) for length in buckets])
     counts = traced.write(folder, traced.fastest_plan(Budget(tab_bytes=PHONE_BYTES)))
-    spec = make(
+    spec = TrainingSpec.make(
         dataset="random",
         program="local",
         first_gradient=UNKNOWN_DIGEST,

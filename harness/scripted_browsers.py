@@ -23,6 +23,7 @@ from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import RemoteGradient
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.gateway import protocol
 from hydra_node.gateway.compute.download import prepare_download
 from hydra_node.gateway.compute.pool import ComputeOptions
@@ -131,6 +132,7 @@ async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int
         deployment=SimpleNamespace(chain_id=1),
         escrow=SimpleNamespace(address="0xe5c0"),
     )
+    assert isinstance(program.spec, TrainingSpec)
     job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1))
     with PayoutBook.opened(folder / "ledger.sqlite") as ledger:
         service = ComputeService(cast(ChainClient, client), ledger, ComputeOptions(), keep_inputs=lambda _: None)

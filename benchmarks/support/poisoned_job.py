@@ -15,6 +15,7 @@ import numpy as np
 from torch.nn.utils import parameters_to_vector
 
 from benchmarks.support.poisoning_tasks import Integers, Scores, Task
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector
@@ -25,6 +26,7 @@ from hydra_node.compute.optim.optimizers import Optimizer, norm
 from hydra_node.models import builtin, hyperparameters, options
 from hydra_node.models.recipe import SmallModel
 from hydra_node.roles.sponsor.jobs.links import Links
+from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 
 SAMPLES_PER_SECOND = 1000
 STARTS = (0.1, 0.4, 0.7, 0.9)
@@ -67,7 +69,14 @@ class Job:
         fields = hyperparameters.schedule(
             chosen, hyperparameters.mlp_defaults(self.task.inputs), self.task.training_rows, 0, size
         )
-        draft = specs.make(dataset="-", program="-", parameters=size, first_gradient=specs.UNKNOWN_DIGEST, **fields)
+        draft = specs.TrainingSpec.make(
+            dataset="-",
+            program="-",
+            parameters=size,
+            first_gradient=UNKNOWN_DIGEST,
+            audit_rate=DEFAULT_AUDIT_RATE,
+            **fields,
+        )
         planned = Links("home").adapt(draft, SAMPLES_PER_SECOND)
         assert planned.local is None, "an open job is synchronous by default"
         return planned if self.is_clipped else planned.replace(clip=0.0, max_grad_norm=0.0)

@@ -13,6 +13,7 @@ import numpy as np
 from harness.job_data import JobData, read_steps
 from harness.offline import offline_ipfs
 from harness.plain_finetune import PlainModel
+from harness.planning import store_program
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.model import FlatModel
@@ -21,8 +22,8 @@ from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.datasets import importing
 from hydra_node.datasets.columns import Row
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import Note, TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 
 TRAINERS = (2, 4)
 Figures = dict[str, defaultdict[str, float]]
@@ -45,9 +46,9 @@ def measure(folder: Path, model: str, data: str, given: Sequence[str], *, add: C
     options, steps = parse_options(given)
     with offline_ipfs(folder) as ipfs:
         dataset = importing.create(ipfs, data, ReadOptions(keep_unused=False), license_name="none", report=note)
-        drafted = planner.draft(ipfs, model, dataset, options, note)
+        drafted = draft_model(ipfs, model, dataset, options, note)
         started = time.process_time()
-        spec = planner.store(ipfs, drafted, options)
+        spec = store_program(ipfs, drafted, options)
         add("sponsor", cpu_seconds=time.process_time() - started)
         program = open_program(ipfs, spec)
         note("buckets: " + ", ".join(f"{each.rows} x {each.length}" for each in program.manifest.buckets))

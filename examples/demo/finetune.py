@@ -29,7 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
-from hydra_node.roles.sponsor.jobs.export import describe_metrics
+from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_metrics
 
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TRAINING_SECONDS = 30

@@ -1,16 +1,17 @@
 """The demo's bank, which finds whom its model fails, buys the missing data, and pays for a new model."""
 
-import asyncio
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import typer
 
 from examples.demo import program
 from examples.demo.adversaries.devnet import open_client
-from examples.demo.first_model import train_alone
 from examples.demo.participants import STEPS, Part, playing
-from hydra_node import CampaignRequest, JobRequest, Outcome, PaymentOptions, TrainingOptions
+from hydra_node import CampaignRequest, Client, JobRequest, Outcome, PaymentOptions, TrainingOptions, events
+from hydra_node.system.filesystem import scratch_folder
 
 GROUP_BY = ("work",)
 PHASE_SECONDS = 600  # ample for any machine: `TimeWarp` skips the rest of a phase once everyone has acted
@@ -27,7 +28,7 @@ def main(
     records = folder / "bank.csv"
     test = folder / "test.csv"  # never published, so nobody can train on it
 
-    before = asyncio.run(train_alone(job_request(str(records), seed), test, GROUP_BY))
+    before = train_alone(replace(job_request(str(records), seed), test=test, group_by=GROUP_BY))
     program.print_event("before", results=summarize(before))
 
     wanted = CampaignRequest(
@@ -50,6 +51,15 @@ def main(
     job.measure()  # on the validation split, for the model card
     job.export(folder / "model")
     program.print_event("after", results=summarize(after))
+
+
+def train_alone(request: JobRequest) -> Outcome:
+    """Train on this machine, for nothing, and return the results on the request's test set."""
+    seen: list[events.Event] = []
+    with scratch_folder("hydra-") as folder:
+        Client(on_event=seen.append).train_locally(request, folder / "model")
+    (evaluated,) = (each for each in seen if isinstance(each, events.Evaluated))
+    return msgspec.convert(evaluated.outcome, Outcome)
 
 
 def job_request(data: str, seed: int) -> JobRequest:

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from hydra_node.client.client import Client as Client
     from hydra_node.client.datasets import Dataset as Dataset
     from hydra_node.client.jobs import Job as Job
-    from hydra_node.client.jobs import JobStatus as JobStatus
     from hydra_node.client.storage import Storage as Storage
     from hydra_node.client.submissions import Submission as Submission
     from hydra_node.client.volunteer import Volunteer as Volunteer
@@ -63,6 +62,7 @@ if TYPE_CHECKING:
     from hydra_node.roles.participant.account import Transaction as Transaction
     from hydra_node.roles.participant.campaign_status import CampaignStatus as CampaignStatus
     from hydra_node.roles.participant.diagnosis import Finding as Finding
+    from hydra_node.roles.participant.job_status import JobStatus as JobStatus
     from hydra_node.roles.participant.listing import Summary as Summary
     from hydra_node.roles.sponsor.campaigns.request import CampaignRequest as CampaignRequest
     from hydra_node.roles.sponsor.campaigns.review.submissions import Review as Review
@@ -97,7 +97,7 @@ _MODULES = {
     "Invitation": "gateway.pay.invitations",
     "Job": "client.jobs",
     "JobRequest": "roles.sponsor.jobs.request",
-    "JobStatus": "client.jobs",
+    "JobStatus": "roles.participant.job_status",
     "Limits": "daemon.limits",
     "ReviewedSubmission": "roles.sponsor.campaigns.review.submissions",
     "ReviewedItem": "roles.sponsor.campaigns.review.submissions",

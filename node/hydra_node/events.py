@@ -225,6 +225,8 @@ class Planning(Event, frozen=True, tag="note"):
 class Plan(Event, frozen=True, kw_only=True):
     """What a training job would train, take and cost. `print` shows all of it.
 
+    Without a network or a reward, the terms are None. For a local run, so are the times, traffic and disk of a swarm.
+
     Attributes:
         spec: The training spec, as JSON values.
         first_gradient: The digest of the first gradient, which is the same on every machine.
@@ -245,19 +247,19 @@ class Plan(Event, frozen=True, kw_only=True):
     validation_samples: int
     micro_batch: int
     samples_per_s: float
-    rate_wei: int
-    cost_wei: int
-    stake_wei: int
-    fee_wei: int
-    audit_overhead: float
-    window_seconds: int
-    duration_seconds: int
-    retention_days: int
-    lan_seconds: int
-    slow_link_seconds: int
-    download_bytes: int
-    upload_bytes: int
-    disk_bytes: int
+    rate_wei: int | None = None
+    cost_wei: int | None = None
+    stake_wei: int | None = None
+    fee_wei: int | None = None
+    audit_overhead: float | None = None
+    window_seconds: int | None = None
+    duration_seconds: int | None = None
+    retention_days: int | None = None
+    lan_seconds: int | None = None
+    slow_link_seconds: int | None = None
+    download_bytes: int | None = None
+    upload_bytes: int | None = None
+    disk_bytes: int | None = None
 
 
 class JobCreated(Event, frozen=True):

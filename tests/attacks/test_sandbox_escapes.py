@@ -17,7 +17,6 @@ from hydra_node.models import saving
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.protocol.campaigns.policy import CampaignPolicy, PinnedModel
 from hydra_node.protocol.scoring_models import catalog
-from hydra_node.roles.sponsor.jobs import export
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.sandbox.process import call_once
 from hydra_validator.audit import sandboxed as audit
@@ -68,9 +67,9 @@ def test_the_sandbox_of_trainers_gateways_and_verifiers(job: RecordedJob, target
 
 def test_an_export_holds_no_code(job: RecordedJob, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The model card has its reader import transformers in the exported folder, outside any sandbox."""
-    monkeypatch.setattr(export, "read_recipe", lambda _: TransformersRecipe(task=next(iter(Task))))
-    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
-    monkeypatch.setattr(export, "_rebuild", escapes.plant_modules)
+    monkeypatch.setattr(saving, "read_recipe", lambda _: TransformersRecipe(task=next(iter(Task))))
+    monkeypatch.setattr(saving, "start_in_advance", lambda *_: None)
+    monkeypatch.setattr(saving, "_rebuild", escapes.plant_modules)
     folder = tmp_path / "export"
     folder.mkdir()
     saving.save_model(job.job.program, job.model.parameters, folder)

@@ -22,11 +22,11 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.models.hyperparameters import AUDIT_RATE
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.job import audit_warnings
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.jobs.segments import encode_segment
+from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import form_committee, make_move
@@ -185,7 +185,9 @@ STEERED = {
 }
 
 
-@pytest.mark.parametrize(("tickets", "rate"), [([18], AUDIT_RATE), ([4, 4, 4, 3, 3], AUDIT_RATE), ([18], 1.0)])
+@pytest.mark.parametrize(
+    ("tickets", "rate"), [([18], DEFAULT_AUDIT_RATE), ([4, 4, 4, 3, 3], DEFAULT_AUDIT_RATE), ([18], 1.0)]
+)
 async def test_steering(world: World, outcome: Outcome, tickets: list[int], rate: float) -> None:
     """One false update switches off every hidden unit. All later gradients are true, and follow from the labels alone.
 

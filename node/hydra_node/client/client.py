@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.lifecycle import NoSuchJobError
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import background
-from hydra_node.events import Deployed, Listener, NetworkJoined, Plan
+from hydra_node.events import Deployed, Listener, ModelExported, NetworkJoined, Plan
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
 from hydra_node.roles.participant.listing import Summary
@@ -214,17 +214,39 @@ class Client:
 
     # Training jobs
 
-    def plan_job(self, request: JobRequest) -> Plan:
+    def plan_job(self, request: JobRequest, *, local: bool = False) -> Plan:
         """Trace and check a job, and return what it would take and cost. Nothing is spent or published.
+
+        This needs no wallet, and only the cost needs a network. With `local`, it plans for `train_locally`.
 
         Raises:
             UnsupportedOperatorError: The model or the loss uses an unsupported operator, or branches on a value.
             UnsupportedModelError: The job's gradient would not be PyTorch's, as when the loss mixes samples.
             InvalidRequestError: The model, the data and the options do not fit together.
         """
-        from hydra_node.roles.sponsor.jobs.create import JobCreation
+        from hydra_node.roles.sponsor.jobs.create import dry_run
+        from hydra_node.roles.sponsor.jobs.local import plan_locally
 
-        return JobCreation(self.session, request).dry_run()
+        if local:
+            return plan_locally(self.session, request)
+        return dry_run(self.session, request)
+
+    def train_locally(self, request: JobRequest, out: str | Path) -> ModelExported:
+        """Train a request on this machine, with no chain, wallet or password, and save the model as `Job.export` does.
+
+        Nothing is published. The weights are those of a paid job with the same plan and one trainer. After an
+        interruption, an equal request resumes. It raises like `plan_job`.
+
+        Args:
+            request: What to train. Its reward is not used.
+            out: A folder to create, or a .safetensors file for the weights alone.
+
+        Returns:
+            The event of the export, with the `metrics` on the validation split.
+        """
+        from hydra_node.roles.sponsor.jobs.local import train_locally
+
+        return train_locally(self.session, request, Path(out))
 
     def create_job(self, request: JobRequest, *, wait: bool = False, out: str | Path | None = None) -> Job:
         """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
@@ -239,10 +261,10 @@ class Client:
             out: Where to save the model, as `Job.export` does, as soon as the job has ended. It implies `wait`.
         """
         from hydra_node.client.jobs import Job
-        from hydra_node.roles.sponsor.jobs.create import JobCreation
+        from hydra_node.roles.sponsor.jobs.create import create_job
 
         path = None if out is None else Path(out)
-        number = JobCreation(self.session, request).open(wait=wait or path is not None, out=path)
+        number = create_job(self.session, request, wait=wait or path is not None, out=path)
         return Job(self.session, number)
 
     def job(self, number: int) -> Job:

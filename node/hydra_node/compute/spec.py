@@ -2,7 +2,7 @@
 
 import hashlib
 import math
-from typing import Annotated, Literal
+from typing import Annotated, Literal, Self
 
 from msgspec import Meta, ValidationError
 
@@ -14,8 +14,6 @@ from hydra_node.system.schema import Document, Printable
 MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
-UNKNOWN_DIGEST = "0" * 64
-"""The `first_gradient` of a draft, until the sponsor has computed it."""
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -88,27 +86,23 @@ class Provenance(Document, frozen=True, kw_only=True):
     software: _Line = ""
 
 
-class TrainingSpec(Document, frozen=True, kw_only=True):
-    """Immutable description of a training job.
+class EngineSpec(Document, frozen=True, kw_only=True):
+    """The part of a `TrainingSpec` that the engine needs to run a program: its size, data and hyperparameters.
+
+    A sponsor must run its program before it can state the rest of the spec, such as the first gradient's digest.
 
     Attributes:
         arithmetic: Version of the exact arithmetic that defines every result.
         dataset: CID of the dataset manifest.
-        program: CID of the folder with the job's graphs and initial weights.
         parameters: Number of trainable parameters.
         frozen: Number of elements in the program's other tensors.
         frozen_bytes: Their size on disk and in memory.
-        first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
-            one declines the job.
-        provenance: Origin of the weights and the data.
         optimizer: Optimizer and learning rate schedule; with DiLoCo, the inner optimizer.
         global_batch: Samples per step (per outer step with DiLoCo), summed over all trainers.
         steps: Number of steps (outer steps with DiLoCo).
         seed: Seed for shuffling, dropout and the validation split.
         local: DiLoCo settings, or None to all-reduce every gradient.
         min_trainers: Trainers required to start; more can join later.
-        audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
-            before it certifies it. At 0, not even single contributions are replayed.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
             Default time limits follow from it.
         shares: Policy that sizes the local batches.
@@ -124,19 +118,15 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
     version: Literal[1] = 1
     arithmetic: Literal[1] = 1
     dataset: Annotated[str, Meta(min_length=1, max_length=128)]
-    program: Annotated[str, Meta(min_length=1, max_length=128)]
     parameters: Annotated[int, Meta(ge=1, lt=1 << 48)]
     frozen: Annotated[int, Meta(ge=0, lt=1 << 48)] = 0
     frozen_bytes: Annotated[int, Meta(ge=0, lt=1 << 50)] = 0
-    first_gradient: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
-    provenance: Provenance = Provenance()
     optimizer: OptimizerSpec
     global_batch: Annotated[int, Meta(ge=1, le=MAX_GLOBAL_BATCH)]
     steps: Annotated[int, Meta(ge=1, le=100_000_000)]
     seed: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     local: LocalSteps | None = None
     min_trainers: Annotated[int, Meta(ge=1, le=64)] = 2
-    audit_rate: Annotated[float, Meta(ge=0.0, le=1.0)]
     min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
@@ -162,6 +152,32 @@ class TrainingSpec(Document, frozen=True, kw_only=True):
             inner_distance = settings.lr * math.sqrt(self.parameters)
         return self.local.steps * inner_distance
 
+    @classmethod
+    def make(cls, **fields: object) -> Self:
+        """Build a spec from its attributes, of which nested sections may be dicts. Raises InvalidSpecError."""
+        try:
+            return cls.from_dict(fields)
+        except ValidationError as error:
+            raise _to_spec_error(error) from None
+
+
+class TrainingSpec(EngineSpec, frozen=True, kw_only=True):
+    """The complete description of a training job, whose hash is stored on chain. See also `EngineSpec`.
+
+    Attributes:
+        program: CID of the folder with the job's graphs and initial weights.
+        first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
+            one declines the job.
+        provenance: Origin of the weights and the data.
+        audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
+            before it certifies it. At 0, not even single contributions are replayed.
+    """
+
+    program: Annotated[str, Meta(min_length=1, max_length=128)]
+    first_gradient: Annotated[str, Meta(pattern=r"^[0-9a-f]{64}\Z")]
+    provenance: Provenance = Provenance()
+    audit_rate: Annotated[float, Meta(ge=0.0, le=1.0)]
+
     def digest(self) -> bytes:
         """Return the SHA-256 of the canonical encoding, stored on chain as `specHash`."""
         return hashlib.sha256(self.canonical_bytes()).digest()
@@ -173,14 +189,6 @@ def parse(document: bytes) -> TrainingSpec:
         raise InvalidSpecError(f"the training spec has {len(document)} bytes", expected=f"at most {MAX_SPEC_BYTES}")
     try:
         return TrainingSpec.from_json(document)
-    except ValidationError as error:
-        raise _to_spec_error(error) from None
-
-
-def make(**fields: object) -> TrainingSpec:
-    """Build a spec from its attributes, of which nested sections may be dicts. Raises InvalidSpecError."""
-    try:
-        return TrainingSpec.from_dict(fields)
     except ValidationError as error:
         raise _to_spec_error(error) from None
 
@@ -197,12 +205,12 @@ def parse_published(document: bytes, spec_hash: bytes) -> TrainingSpec:
     return spec
 
 
-def vector_format(spec: TrainingSpec) -> VectorFormat:
+def vector_format(spec: EngineSpec) -> VectorFormat:
     """Return the format of the job's contributions and results."""
     return VectorFormat(spec.parameters, CODECS[spec.codec])
 
 
-def total_parameter_count(spec: TrainingSpec) -> int:
+def total_parameter_count(spec: EngineSpec) -> int:
     """Return the number of trainable and frozen parameters of the spec's model."""
     return spec.parameters + spec.frozen
 

@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.evaluate import evaluations, records, wording
+from hydra_node.roles.sponsor.jobs.evaluate import records, wording
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
 
 if TYPE_CHECKING:
-    from hydra_node.roles.sponsor.jobs.export import TrainedModel
+    from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 
 log = logging.getLogger(__name__)
 
@@ -88,14 +88,17 @@ class Exporter:
             self._status = {"state": _State.FAILED, "error": reason}
 
     def _export(self, job: int) -> "TrainedModel":
-        from hydra_node.roles.sponsor.jobs import export  # imports torch, which would block the event loop for seconds
+        from hydra_node.roles.sponsor.jobs import (
+            export,  # imports torch, which would block the event loop for seconds
+            trained_model,
+        )
 
-        trained = asyncio.run(export.find_model(self._client, self._ipfs, job))
+        trained = asyncio.run(trained_model.find_model(self._client, self._ipfs, job))
         filesystem.discard(self._folder)
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
         outcome = records.load_outcome(self._home, str(trained.checkpoint))
-        metrics = evaluations.load(self._home, str(trained.checkpoint))
+        metrics = records.load_metrics(self._home, str(trained.checkpoint))
         export.write_folder(self._ipfs, trained, files, wording.for_card(outcome), metrics)
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
@@ -104,12 +107,12 @@ class Exporter:
         release_freed_memory()
         return trained
 
-    def _measure(self, trained: "TrainedModel") -> evaluations.Metrics:
-        from hydra_node.roles.sponsor.jobs import export
+    def _measure(self, trained: "TrainedModel") -> records.Metrics:
+        from hydra_node.roles.sponsor.jobs.evaluate import validation
 
-        metrics = evaluations.load(self._home, str(trained.checkpoint))
+        metrics = records.load_metrics(self._home, str(trained.checkpoint))
         if not metrics:
-            metrics = export.measure(self._ipfs, trained)
-            evaluations.save(self._home, str(trained.checkpoint), metrics)
+            metrics = validation.measure(self._ipfs, trained)
+            records.save_metrics(self._home, str(trained.checkpoint), metrics)
             release_freed_memory()
         return metrics

@@ -12,7 +12,7 @@ from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.roles.sponsor.jobs.evaluate import evaluations, records
+from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
 from hydra_node.web.cache import DocumentCache, Loaded
 
@@ -35,7 +35,7 @@ class ChainView:
     projection: Projection
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str]
-    evaluation_of: Callable[[str], evaluations.Metrics]
+    evaluation_of: Callable[[str], records.Metrics]
     outcome_of: Callable[[str], Outcome | None]
 
     def name(self, account: str) -> str:
@@ -73,7 +73,7 @@ class Watcher:
             history=client.history,
             projection=projection_of(client.history),
             load=self._listed.load if overview else self._viewed.load,
-            evaluation_of=partial(evaluations.load, self._home),
+            evaluation_of=partial(records.load_metrics, self._home),
             outcome_of=partial(records.load_outcome, self._home),
             wallets=self._wallets(),
         )

@@ -35,7 +35,7 @@ class Draft:
         loss: The loss of each sample.
         dataset: CID of the preprocessed samples.
         feeds: The columns of `dataset` that `loss` reads.
-        schedule: The spec fields that `options.schedule` returns.
+        schedule: The spec fields that `hyperparameters.schedule` returns.
         provenance: The fields of the spec's `provenance`.
         recipe: How export rebuilds the model.
         lengths: The number of samples of each length; empty without sequences.

@@ -5,14 +5,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from hydra_node.compute.spec import TrainingSpec, make
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.models import phones
 from hydra_node.models.options import DEFAULT_TRAINERS, InvalidRequestError, TrainingOptions, check_overrides
 from hydra_node.models.recipe import Task
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
-AUDIT_RATE = 0.05  # unless the sponsor chooses one
 MIN_STEPS = 50
 MIN_STEPS_OF_LARGER_BATCH = 2 * MIN_STEPS
 MAX_DEFAULT_EPOCHS = 20
@@ -88,7 +87,7 @@ def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
 def schedule(
     options: TrainingOptions, defaults: Defaults, samples: int, validation: int, parameters: int
 ) -> dict[str, Any]:
-    """Return the spec fields that schedule a job.
+    """Return the fields of an `EngineSpec` that schedule a job.
 
     Args:
         options: The sponsor's choices.
@@ -124,14 +123,13 @@ def schedule(
         "steps": steps,
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
-        "audit_rate": AUDIT_RATE,
         "min_trainers": options.min_trainers,
         "seed": options.seed,
         "browsers": options.browsers,
     }
 
 
-def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> TrainingSpec:
+def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpec:
     """Return a spec with some fields replaced. Those of `optimizer` and `local` are replaced one by one.
 
     Raises:
@@ -148,7 +146,7 @@ def apply_overrides(spec: TrainingSpec, overrides: Mapping[str, Any]) -> Trainin
             fields[name] = planned | dict(value)
         else:
             fields[name] = value
-    changed = make(**fields)
+    changed = spec.make(**fields)
     if changed.inner_steps != spec.inner_steps:
         raise InvalidRequestError("the number of local steps cannot be set directly", remedy="pass --local-steps")
     return changed

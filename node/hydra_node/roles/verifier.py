@@ -21,11 +21,13 @@ from hydra_node.protocol.jobs import registration
 from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outcome_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.roles.participant.account import require_tokens
 from hydra_node.runner import accusations, verification
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, VerifiedState
 from hydra_node.session.node import Node
 from hydra_node.session.operation import if_interrupted
+from hydra_node.session.session import Session
 from hydra_node.system import terminal
 
 PROGRESS_SECONDS = 5.0
@@ -93,9 +95,9 @@ class JobVerification:
         )
         result = await asyncio.to_thread(self._latest_result, host)
         stop = self._end_of_range(certified, result, first, stop)
-        spec = certified.model.program.spec
+        spec = certified.spec
         # A faulty machine would find true steps false, and lose its bond.
-        await asyncio.to_thread(check_first_gradient, certified.model, certified.samples)
+        await asyncio.to_thread(check_first_gradient, certified.model, certified.samples, spec.first_gradient)
 
         saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
         progress = await self._start(host, certified, saved, first, stop)
@@ -236,3 +238,20 @@ class JobVerification:
             accusations.accuse(self.client, self.number, Role.TRAINER, cid)
             history.refresh()
         return history.find(Accused, final=False, **own)[-1]
+
+
+def verify_job(session: Session, number: int, first: int, stop: int | None, *, accuse: bool, threads: int) -> bool:
+    """Replay a job's steps from `first` to before `stop`, and return whether they are true. See `Job.verify`."""
+
+    client = session.signer if accuse else session.reader
+    client.history.refresh()
+    if accuse:  # ask now, because the replay may take days
+        bond = client.training.bond_of(number)
+        require_tokens(client, bond - registration.unallocated_stake(client))
+        shown = client.currency.format(bond, "exact")
+        session.confirm(f"If a step is false, stake {shown} as a bond and accuse it?")
+
+    async def replay(report: Listener) -> bool:
+        return await JobVerification(Node(session), client, number, report, threads, accuse).run(first, stop)
+
+    return session.run(replay)

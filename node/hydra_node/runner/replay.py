@@ -21,7 +21,7 @@ from hydra_node.compute.engine.contribution import contribution, local_batch
 from hydra_node.compute.engine.model import Gradient, Model
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim.optimizers import Vector, norm
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets.errors import INVALID_DATA
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep
 
@@ -110,7 +110,7 @@ def false_sample_counts(record: StepRecord) -> dict[str, Offense]:
     return {peer: Offense.SAMPLES for peer, count in claims if count != length(record.ranges.get(peer, ()))}
 
 
-def sampler_after(spec: TrainingSpec, state: TrainState, record: StepRecord) -> SamplerState:
+def sampler_after(spec: EngineSpec, state: TrainState, record: StepRecord) -> SamplerState:
     """Return the sampler's state after a step. Raises InvalidStepError unless the step follows from `state`."""
     if record.step != state.step or record.state_digest != state.digest():
         raise InvalidStepError(f"step {record.step} starts from another state than the one after the steps before it")

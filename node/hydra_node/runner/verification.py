@@ -22,6 +22,7 @@ from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.compute.engine.workload import WorkerOptions
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
@@ -71,6 +72,7 @@ class CertifiedJob:
 
     Attributes:
         job_id: Its number.
+        spec: Its training spec.
         model: Runs its program.
         samples: Its training split.
         head: Its certificates.
@@ -80,6 +82,7 @@ class CertifiedJob:
     """
 
     job_id: int
+    spec: TrainingSpec
     model: Model
     samples: SampleSource
     head: Head
@@ -96,7 +99,7 @@ class CertifiedJob:
         model, samples = sandbox.open(ipfs, spec, WorkerOptions(threads=threads))
         head = head_of(client.history, job_id)
         swarms = {launch: swarm_id(client, job_id, launch) for launch in range(1, head.launch + 1)}
-        return cls(job_id, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
+        return cls(job_id, spec, model, samples, head, enrollment_of(client, job_id).wallets, swarms, ipfs)
 
     def steps(self, first: int, stop: int) -> Iterator[SignedStep]:
         """Yield the certified steps from `first` to before `stop`, once their signatures are checked. Blocking.
@@ -122,7 +125,7 @@ class CertifiedJob:
         return next(self.steps(step, step + 1)).record.state_digest
 
     def _check(self, step: SignedStep, certification: Certification) -> None:
-        spec = self.model.program.spec
+        spec = self.spec
         check_signed(step, {self.swarms[certification.launch]}, self.wallets, spec.parameters)
         # Nobody signs the weights of the sum, so a replay takes them as given.
         if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
@@ -219,13 +222,13 @@ def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[Sig
         culprits = {certified.wallets[peer]: offense for peer, offense in verdict.culprits.items()}
         return FalseCertifiedStep(Charge.of(step, verdict.culprits), culprits)
     assert verdict.result is not None
-    state.apply(verdict.result, sampler_after(certified.model.program.spec, state, step.record))
+    state.apply(verdict.result, sampler_after(certified.spec, state, step.record))
     return None
 
 
 def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
     """Raise InvalidEvidenceError unless the published model holds the parameters of `state`, bit for bit. Blocking."""
-    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.model.program.spec))
+    data = read_evidence(certified.ipfs, cid, checkpoint_limit(certified.spec))
     try:
         published = read_checkpoint(certified.model.program, data)
     except InvalidStateError as error:
@@ -248,7 +251,7 @@ async def download_nearest(
         threads: The CPU threads that the state's optimizer uses.
     """
     program = certified.model.program
-    sources = PeerJournals(host, protocol_of(swarm_id(client, certified.job_id, 0)), program.spec)
+    sources = PeerJournals(host, protocol_of(swarm_id(client, certified.job_id, 0)), certified.spec)
     validators = committee_peers(client, certified.job_id).values()
     with contextlib.suppress(TimeoutError):  # those that have answered will do
         async with asyncio.timeout(POLL_SECONDS):

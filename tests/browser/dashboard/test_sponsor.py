@@ -13,14 +13,13 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from harness.planning import plan_request
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models.builtin import load_exported
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
-from hydra_node.roles.sponsor.jobs import planner
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
 from tests.support.browser import (
     AXE,
@@ -57,8 +56,7 @@ class Scene:
 
 def plan_job(host: Host, dataset: str) -> TrainingSpec:
     options = TrainingOptions(steps=100, batch=64, validation_split=0.25)
-    draft = planner.draft(host.ipfs, "mlp", Cid.parse(dataset), options, print)
-    spec = planner.finalize(host.ipfs, planner.store(host.ipfs, draft, options)).spec
+    spec = plan_request(host.ipfs, model="mlp", data=dataset, training=options).spec
     provenance = spec.provenance.replace(title=TITLE)
     return spec.replace(provenance=provenance, audit_rate=0.1)
 

@@ -1,10 +1,12 @@
 """Nodes on a testnet that pays in someone else's token."""
 
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
+from hydra_node import JobRequest
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.bindings.events import Staked, Transfer
@@ -34,6 +36,11 @@ from tests.support.validator.scripted_swarm import spec
 from tests.support.validator.validators import quiet
 
 pytestmark = pytest.mark.slow
+
+
+def quote_for(client: ChainClient, reward: str, payment: PaymentOptions):
+    plan = SimpleNamespace(spec=spec(steps=40), samples_per_s=100.0, input_bytes=10**6, worst_step_seconds=0.0)
+    return quote(client, JobRequest(model="mlp", data="rows.csv", reward=reward, payment=payment), plan)
 
 
 def network_with(contract: str, chain: LocalChain, folder: Path) -> ChainClient:
@@ -74,11 +81,11 @@ def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: Cha
     skip_time(client, client.stakes.maturity_seconds() + 1)
     client.stakes.mature(client.address)
     skip_time(client, 2)
-    price = quote(client, parse_reward(client, "5"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
+    price = quote_for(client, "5", PaymentOptions())
     assert (price.terms.stake, default_bond(client), price.offer.window) == (10 * USDC, USDC // 5, 300)
     Policy(client.currency).check_fee(price.offer.validator_fee, 8 * USDC, price.offer.duration, 3600, 10**9)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.000001 USDC for each"):
-        quote(client, parse_reward(client, "0.04001"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
+        quote_for(client, "0.04001", PaymentOptions())
 
 
 def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
@@ -103,10 +110,10 @@ def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
         (PaymentOptions(), "lower --min-stake"),
     ):
         with pytest.raises(InvalidTermsError, match=advice):
-            quote(client, USDC, payment, spec(steps=40), 100.0, input_bytes=10**6)
+            quote_for(client, "1", payment)
     with pytest.raises(InvalidOptionError, match=r"at least 0\.2 USDC; raise --reward"):
-        quote(client, parse_reward(client, "0.1"), PaymentOptions(), spec(steps=40), 100.0, input_bytes=10**6)
-    quote(client, USDC, PaymentOptions(min_stake="1"), spec(steps=40), 100.0, input_bytes=10**6)
+        quote_for(client, "0.1", PaymentOptions())
+    quote_for(client, "1", PaymentOptions(min_stake="1"))
 
 
 def test_a_public_chain_gets_neither_the_devnets_reward_nor_its_advice(client: ChainClient) -> None:

@@ -14,7 +14,8 @@ import pytest
 from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.protocol.jobs.job import NoModelError
-from hydra_node.roles.sponsor.jobs import export
+from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs.evaluate import validation
 from tests.unit.dashboard.test_pages import snapshot
 
 
@@ -41,10 +42,10 @@ async def test_a_failed_export_is_explained_and_a_download_needs_no_metrics(
     http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
-        export, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
+        trained_model, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
     )
     monkeypatch.setattr(export, "write_folder", write_folder)
-    monkeypatch.setattr(export, "measure", MagicMock(side_effect=OSError("no room")))
+    monkeypatch.setattr(validation, "measure", MagicMock(side_effect=OSError("no room")))
     async with asyncio.timeout(60):
         for awaited in (b"too early", b"not measured: no room"):
             assert (await http.get("/jobs/1/model.zip")).status == 400

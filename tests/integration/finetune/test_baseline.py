@@ -6,11 +6,12 @@ from pathlib import Path
 import pytest
 
 from harness.offline import offline_ipfs
+from harness.planning import store_program
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 
 TURNS = [{"role": "user", "content": "hi"}, {"role": "assistant", "content": "hello"}]
 ROWS = {
@@ -39,7 +40,7 @@ def test_the_baseline_matches_the_job(tmp_path: Path, kind: str) -> None:
     options = TrainingOptions(lora=2, steps=1, batch=2, max_length=64, validation_split=0.1)
     with offline_ipfs(tmp_path) as ipfs:
         source = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
-        spec = planner.store(ipfs, planner.draft(ipfs, str(base), source, options, print), options)
+        spec = store_program(ipfs, draft_model(ipfs, str(base), source, options, print), options)
         data = read_job(ipfs, spec, Outcome(1, [], {}), initial)
         _, held_out = open_samples(ipfs, open_program(ipfs, spec)).split(spec)
         plain = PlainModel(initial, data)

@@ -6,8 +6,9 @@ import numpy as np
 from numpy.typing import ArrayLike
 from sklearn.datasets import load_digits
 
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.spec import UNKNOWN_DIGEST, TrainingSpec, make
+from hydra_node.compute.spec import TrainingSpec
 
 HIDDEN = (64,)
 PARAMETERS = 65 * 64 + 65 * 10
@@ -26,7 +27,7 @@ def digits_spec(dataset: str = "bafy", **fields: Any) -> TrainingSpec:
         "seed": 1,
         "audit_rate": 0.02,
     }
-    return make(**defaults | fields)
+    return TrainingSpec.make(**defaults | fields)
 
 
 def labeled(features: ArrayLike, labels: ArrayLike) -> Samples:

@@ -134,6 +134,12 @@ def write_folder(program: Program, folder: Path) -> Path:
     return folder
 
 
+def spec_of(program: Program) -> TrainingSpec:
+    """Return the complete spec with which a program was loaded."""
+    assert isinstance(program.spec, TrainingSpec)
+    return program.spec
+
+
 def publish(ipfs: Any, program: Program) -> Program:
     """Add a program to the store that holds its dataset. The result's spec is ready for opening a job."""
     with tempfile.TemporaryDirectory() as folder:

@@ -16,7 +16,7 @@ from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.compute.spec import AdamWSpec, SgdSpec, make, parse
+from hydra_node.compute.spec import AdamWSpec, SgdSpec, TrainingSpec, parse
 from tests.support.allreduce.mean import weighted_mean
 
 SPEC_FILE = "spec.json"
@@ -55,7 +55,7 @@ def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
         "max_grad_norm": 0.1,
         "steps": 5,
     }
-    spec = make(**program.spec.to_dict() | settings)
+    spec = TrainingSpec.make(**program.spec.to_dict() | settings)
     model = FlatModel.of(replace(program, spec=spec), device, threads)
     assert model.device == device
     samples = Samples({"X": 16 * noise(0, 6400).reshape(100, 8, 8), "y": np.arange(100, dtype=np.int32) % 10})

@@ -34,7 +34,7 @@ from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.items import from_arrays
 from tests.support.paths import ROOT
-from tests.support.training.programs import digits_program, publish
+from tests.support.training.programs import digits_program, publish, spec_of
 
 HYDRA = 10**18
 SPONSOR, VALIDATOR = 1, 2
@@ -251,7 +251,7 @@ def rate_of(spec: TrainingSpec) -> int:
 def job_spec(world: World, steps: int, **fields: Any) -> TrainingSpec:
     """Add a digits dataset and a program to the sponsor's store, and return the spec of a job on them."""
     defaults = {"seed": 4, "steps": steps, "global_batch": 60}
-    return publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)).spec
+    return spec_of(publish(world.host.ipfs, digits_program(world.add_dataset(), **defaults | fields)))
 
 
 async def begin(

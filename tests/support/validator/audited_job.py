@@ -44,7 +44,7 @@ from tests.support.chain.committee import skip_time
 from tests.support.items import from_arrays
 from tests.support.progress import stall_timeout
 from tests.support.training.cheats import cheating_collective
-from tests.support.training.programs import mlp_program, publish
+from tests.support.training.programs import mlp_program, publish, spec_of
 from tests.support.validator.agents import Agent
 from tests.support.validator.scripted_swarm import FIELDS
 from tests.support.validator.validators import HUNG_SECONDS, HYDRA, POLL_SECONDS, World, digits_files
@@ -258,7 +258,7 @@ async def audited_job(
         data = await asyncio.to_thread(publish_dataset, host, digits_files(world.folder, images)["honest"])
         fields = {**FIELDS, "dataset": data, "optimizer": ADAMW, "micro_batch": 4, **changes}
         program = await asyncio.to_thread(mlp_program, (8, 8), hidden, classes, **fields)
-        made = (await asyncio.to_thread(publish, host.ipfs, program)).spec
+        made = spec_of(await asyncio.to_thread(publish, host.ipfs, program))
         made = made.replace(first_gradient=first_gradient or made.first_gradient)
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=duration, window=window)

@@ -31,7 +31,7 @@ from hydra_validator.committee.judge import VoteInputs
 from hydra_validator.committee.workers import Workers
 from tests.support.events import FakeHistory
 from tests.support.ipfs.server import serving
-from tests.support.training.programs import publish
+from tests.support.training.programs import publish, spec_of
 from tests.support.validator.scripted_swarm import DATA, MEMBERS, PEERS, Step, Swarm, program, wallet_of
 
 JOB_ID, RATE, QUORUM = 7, 10, 12
@@ -54,7 +54,9 @@ class RecordedJob:
         services.watch.seed_after = AsyncMock(side_effect=lambda event: event.block_hash)
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
-        self.job = TrainingJob(JOB_ID, published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0))
+        self.job = TrainingJob(
+            JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0)
+        )
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
         self.launch = self.step = 0

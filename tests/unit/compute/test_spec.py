@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, make, parse, parse_published
+from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse, parse_published
 from tests.support.paths import ROOT
 from tests.support.training.digits import digits_spec
 
@@ -65,7 +65,7 @@ def test_rejects_non_canonical_encoding_with_matching_hash() -> None:
 )
 def test_invalid_field_is_reported_in_one_line(fields: dict, change: dict, named: str) -> None:
     with pytest.raises(InvalidSpecError, match=named) as caught:
-        make(**(fields | change))
+        TrainingSpec.make(**(fields | change))
     assert "\n" not in str(caught.value)
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from harness.data import UNKNOWN_DIGEST
 from hydra_node.chain.bindings.events import (
     Accused,
     BondForfeited,
@@ -21,7 +22,7 @@ from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rewards import NO_ROOT
-from hydra_node.compute.spec import UNKNOWN_DIGEST, make
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.timeline import SegmentSummary
 from hydra_node.dashboard.training import _read_spec
@@ -82,7 +83,7 @@ def test_restarts_and_accusations_are_listed() -> None:
 
 
 def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
-    spec = make(
+    spec = TrainingSpec.make(
         dataset="d",
         program="p",
         parameters=1,

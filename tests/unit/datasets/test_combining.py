@@ -37,7 +37,7 @@ def campaign_of(ipfs, source, *, sealed=False, image_size=None, **options) -> st
 
 def combined(ipfs, *sources, **options):
     reading = ReadOptions(keep_unused=False, **options)
-    cid = gather(ipfs, {each: each for each in sources}, reading, license_name="CC0", report=print, on_stored=id)
+    cid = gather(ipfs, {each: each for each in sources}, reading, license_name="CC0", report=print)
     return sharded.open_dataset(ipfs, cid)
 
 

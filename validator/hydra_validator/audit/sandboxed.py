@@ -127,13 +127,13 @@ def _open_program(setting: Setting) -> Program:
 def _open_job(ipfs: IpfsClient, setting: Setting) -> TrainingJob:
     program = _open_program(setting)
     terms = msgspec.json.decode(setting.terms, type=TrainingTerms)
-    return TrainingJob(setting.job_id, program, terms, *open_samples(ipfs, program).split(setting.spec))
+    return TrainingJob(setting.job_id, setting.spec, program, terms, *open_samples(ipfs, program).split(setting.spec))
 
 
 def _build_model(job: TrainingJob, device: str) -> FlatModel:
     """Return a job's model, once this machine has passed the self-test and reproduced the first gradient."""
     model = profiler.build_model_within_memory(job.program, device)
-    check_first_gradient(model, job.samples)
+    check_first_gradient(model, job.samples, job.spec.first_gradient)
     return model
 
 

@@ -11,7 +11,7 @@ import numpy as np
 import numpy.typing as npt
 
 from hydra_node.compute.data.sampler import Indices, Sampler, Words
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.errors import HydraError
 
 _RANDOM_READ_COST = 50  # relative to reading a row in order
@@ -59,11 +59,11 @@ class SampleSource(ABC):
         """Like `select`, but read the samples at once."""
         return self.select(sampler, ranges).read_all()
 
-    def draw_first(self, spec: TrainingSpec, count: int) -> Samples:
+    def draw_first(self, spec: EngineSpec, count: int) -> Samples:
         """Return the first `count` samples that the job trains on."""
         return self.draw(Sampler(spec.seed, len(self)), [(0, count)])
 
-    def scan(self, spec: TrainingSpec) -> Iterator[Samples]:
+    def scan(self, spec: EngineSpec) -> Iterator[Samples]:
         """Collate every sample of this dataset that a job trains on, so that an invalid one raises before it starts."""
         count = spec.steps * spec.global_batch
         if count * _RANDOM_READ_COST >= len(self):
@@ -77,7 +77,7 @@ class SampleSource(ABC):
         """Return a view of the first `count` samples, or of all if there are fewer."""
         return LazySamples(min(count, len(self)), self.take)
 
-    def split(self, spec: TrainingSpec) -> tuple[SampleSource, SampleSource]:
+    def split(self, spec: EngineSpec) -> tuple[SampleSource, SampleSource]:
         """Return views of the (training, validation) split, determined by the spec's seed."""
         count = int(len(self) * spec.validation_split)
         if not count:

@@ -15,18 +15,18 @@ from hydra_node.compute.data.samples import Samples, SampleSource
 from hydra_node.compute.engine.model import Gradient, Model, empty_trace
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import canonicalize, norm
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec
 
 
 def local_batch(
-    spec: TrainingSpec, samples: SampleSource, sampler: Sampler, ranges: Iterable[tuple[int, int]]
+    spec: EngineSpec, samples: SampleSource, sampler: Sampler, ranges: Iterable[tuple[int, int]]
 ) -> SampleSource:
     """Return the samples of one contribution. Those of many local steps need not fit in memory, so they are lazy."""
     selected = samples.select(sampler, ranges)
     return selected if spec.local else selected.read_all()
 
 
-def inner_batches(spec: TrainingSpec, count: int) -> list[Indices]:
+def inner_batches(spec: EngineSpec, count: int) -> list[Indices]:
     """Split the indices of a local batch of `count` samples into one batch per gradient computation."""
     return np.array_split(np.arange(count), max(1, min(spec.inner_steps, count)))
 

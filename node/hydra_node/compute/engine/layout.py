@@ -12,7 +12,7 @@ from hydra_node.compute.engine.manifest import Bucket, ProgramManifest, cut
 from hydra_node.compute.exact.graph import Array
 from hydra_node.compute.optim.muon import Matrix
 from hydra_node.compute.optim.optimizers import Vector, unflatten
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec
 
 
 class MicroBatch(NamedTuple):
@@ -38,7 +38,7 @@ class ProgramLayout(ABC):
         manifest: The contents of `program.json`.
     """
 
-    spec: TrainingSpec
+    spec: EngineSpec
     manifest: ProgramManifest
 
     @abstractmethod

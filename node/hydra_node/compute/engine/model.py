@@ -189,10 +189,9 @@ def first_gradient(model: Model, samples: SampleSource) -> str:
     return blake3(raw(model.gradient(program.first_micro_batch(batch)).vector)).hexdigest()
 
 
-def check_first_gradient(model: Model, samples: SampleSource) -> None:
-    """Raise GradientMismatchError unless `first_gradient` gives the digest in the spec."""
+def check_first_gradient(model: Model, samples: SampleSource, expected: str) -> None:
+    """Raise GradientMismatchError unless `first_gradient` gives the `expected` digest, which the spec states."""
     computed = first_gradient(model, samples)
-    expected = model.program.spec.first_gradient
     if computed != expected:
         raise GradientMismatchError(
             f"the job's first gradient has the digest {computed[:16]} on this machine ({model.device})",

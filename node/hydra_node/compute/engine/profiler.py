@@ -21,7 +21,7 @@ from hydra_node.compute.exact.execution import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.optim.optimizers import build_inner
-from hydra_node.compute.spec import MuonSpec, TrainingSpec, total_parameter_count
+from hydra_node.compute.spec import EngineSpec, MuonSpec, total_parameter_count
 from hydra_node.errors import HydraError
 
 MAX_TYPICAL_BATCH = 256  # a larger one has hardly less padding
@@ -44,7 +44,7 @@ class InsufficientMemoryError(HydraError):
     """The job needs more memory than is available."""
 
 
-def state_bytes(spec: TrainingSpec, vectors: int = VECTORS) -> int:
+def state_bytes(spec: EngineSpec, vectors: int = VECTORS) -> int:
     """Return the memory of the weights, a gradient and `vectors` more copies; by default, those of a trainer."""
     if spec.local:
         vectors += LOCAL_VECTORS
@@ -83,9 +83,7 @@ def working_bytes(program: Program) -> int:
     return max(loading, training)
 
 
-def check_memory(
-    spec: TrainingSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0
-) -> None:
+def check_memory(spec: EngineSpec, memory_limit: int | None, vectors: int = TRAINER_VECTORS, working: int = 0) -> None:
     """Raise InsufficientMemoryError unless `state_bytes` and `working` more bytes are available.
 
     `memory_limit` is the maximum resident memory of this process in bytes, or None for all that is available.
@@ -245,7 +243,7 @@ def is_overhead_bound(model: FlatModel, samples: SampleSource) -> bool:
     return bool(2 * single > typical)
 
 
-def _typical_inner_batch(spec: TrainingSpec) -> int:
+def _typical_inner_batch(spec: EngineSpec) -> int:
     """Return the samples of one local step to plan for. Small batches are the least efficient."""
     trainers = max(spec.min_trainers, TYPICAL_TRAINERS)
     return math.ceil(spec.global_batch / (trainers * spec.inner_steps))

@@ -30,7 +30,7 @@ from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
 from hydra_node.compute.exact.weights import Encoding, Frozen
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.compute.spec import MuonSpec, TrainingSpec
+from hydra_node.compute.spec import EngineSpec, MuonSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
 
@@ -127,7 +127,7 @@ class Program(ProgramLayout):
         return [self.files[name] for name in sorted(self.files) if name.startswith(prefixes)]
 
 
-def load_program(spec: TrainingSpec, files: Iterable[ProgramFile]) -> Program:
+def load_program(spec: EngineSpec, files: Iterable[ProgramFile]) -> Program:
     """Read a program's manifest and graphs and check them against the spec, without allocating any tensor.
 
     Args:
@@ -260,7 +260,7 @@ def _copy_parameter(name: str, tensor: Array, target: Vector) -> None:
     target[...] = tensor
 
 
-def _check_frozen(spec: TrainingSpec, manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> None:
+def _check_frozen(spec: EngineSpec, manifest: ProgramManifest, files: Mapping[str, ProgramFile]) -> None:
     """Machines decide from the spec whether a job fits, before they download anything else."""
     values = sum(tensor.size for tensor in manifest.frozen)
     if values > spec.frozen:

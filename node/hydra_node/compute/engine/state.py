@@ -14,7 +14,7 @@ from hydra_node.compute.engine.model import Model
 from hydra_node.compute.engine.serialization import InvalidTensorsError, buffers, load, save
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, Vector, canonicalize
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.errors import HydraError
 
 _HEADER = "hydra"
@@ -36,7 +36,7 @@ class TrainState:
     sampler_state: SamplerState
 
     @classmethod
-    def start(cls, spec: TrainingSpec, model: Model) -> Self:
+    def start(cls, spec: EngineSpec, model: Model) -> Self:
         """Return the initial state, given a newly built `model`."""
         optimizer = optimizers.build(spec, model.program.hidden_matrices(), model.threads)
         return cls(0, model.vector(), optimizer, SamplerState())
@@ -97,7 +97,7 @@ class TrainState:
         return {"parameters": self.parameters, **self.optimizer.slots}
 
 
-def max_state_bytes(spec: TrainingSpec) -> int:
+def max_state_bytes(spec: EngineSpec) -> int:
     """Return an upper bound on the size of a job's serialized state."""
     return 4 * STATE_VECTORS * spec.parameters + _MAX_HEADER_BYTES
 

@@ -13,7 +13,7 @@ import numpy.typing as npt
 
 from hydra_node.compute.optim import loops
 from hydra_node.compute.optim.muon import Matrix, orthogonalize
-from hydra_node.compute.spec import AdamWSpec, LocalSteps, MuonSpec, OptimizerSpec, SgdSpec, TrainingSpec
+from hydra_node.compute.spec import AdamWSpec, EngineSpec, LocalSteps, MuonSpec, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
 
@@ -120,14 +120,14 @@ class Optimizer:
         weights -= update * np.float32(step_size)
 
 
-def build(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -> Optimizer:
+def build(spec: EngineSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -> Optimizer:
     """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     if spec.local is None:
         return build_inner(spec, hidden, threads)
     return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=spec.max_result_norm, threads=threads)
 
 
-def build_inner(spec: TrainingSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
+def build_inner(spec: EngineSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
     """Create the optimizer that a spec names, starting at `first_step`."""
     steps = spec.steps * spec.inner_steps
     return Optimizer(spec.optimizer, spec.parameters, steps, hidden, spec.max_grad_norm, threads, first_step)

@@ -105,13 +105,14 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
+    description = f"{origin['model'][:160]} ({task}, {method})"
     return Draft(
         module=module,
         loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
         schedule=schedule(options, defaults, split.size, split.held_out, count_trainable(module)),
-        provenance={**origin, "description": f"{task}, {method}", "dataset": str(data.cid)},
+        provenance={**origin, "description": description, "dataset": str(data.cid)},
         recipe=recipe,
         lengths=lengths,
         targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from hydra_node.allreduce.options import HOME_LINK_SPEED
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.compute.spec import SgdSpec, TrainingSpec, vector_format
+from hydra_node.compute.spec import EngineSpec, SgdSpec, TrainingSpec, vector_format
 from hydra_node.p2p.node.peer import RELAY_SPEED
 from hydra_node.protocol.jobs import deterrence
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
@@ -45,17 +45,20 @@ class ResourceEstimate(NamedTuple):
 
 
 def estimate(
-    spec: TrainingSpec, terms: TrainingTerms, samples_per_s: float, input_bytes: int, validators: int
+    spec: TrainingSpec, terms: TrainingTerms | None, samples_per_s: float, input_bytes: int, validators: int
 ) -> ResourceEstimate:
-    """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data."""
+    """Estimate a job's needs from one trainer's throughput and the size of the job's weights and data.
+
+    Without `terms`, the time that audits take is unknown and left out.
+    """
     trainers = spec.min_trainers
     # Reduce-scatter and all-gather each send (n - 1) / n of the vector. Each validator fetches it from one trainer.
     vectors_per_step = (2 * (trainers - 1) + validators) / trainers
     upload = spec.steps * vectors_per_step * vector_format(spec).width
     traffic = input_bytes + upload
-    # Trainers wait for validators that fall behind.
-    auditing = audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators))
-    compute = max(spec.steps * step_seconds(spec, samples_per_s, trainers), auditing)
+    compute = spec.steps * step_seconds(spec, samples_per_s, trainers)
+    if terms:  # trainers wait for validators that fall behind
+        compute = max(compute, audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators)))
     transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec)) + input_bytes / spec.min_link_speed
     return ResourceEstimate(
         lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
@@ -66,7 +69,7 @@ def estimate(
     )
 
 
-def relay_seconds(spec: TrainingSpec, relayed_share: float = RELAYED_SHARE) -> float:
+def relay_seconds(spec: EngineSpec, relayed_share: float = RELAYED_SHARE) -> float:
     """Return how long a single relay, which all trainers share, takes to carry this part of one all-reduce."""
     swarm_bytes = 2 * (spec.min_trainers - 1) * vector_format(spec).width
     # A sponsor who promises faster links has faster relays too, or needs none.

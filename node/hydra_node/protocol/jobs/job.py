@@ -49,14 +49,11 @@ class TrainingJob:
     """A job that this process has opened, with its training split (`samples`) and validation split."""
 
     job_id: int
+    spec: TrainingSpec
     program: Program
     terms: TrainingTerms
     samples: SampleSource
     validation: SampleSource
-
-    @property
-    def spec(self) -> TrainingSpec:
-        return self.program.spec
 
 
 def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> TrainingJob:
@@ -71,7 +68,7 @@ def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     pin_inputs(ipfs, spec, tag)
-    return TrainingJob(job_id, program, terms, *samples.split(spec))
+    return TrainingJob(job_id, spec, program, terms, *samples.split(spec))
 
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:

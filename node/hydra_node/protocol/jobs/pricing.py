@@ -43,15 +43,6 @@ class Market:
     highest_stake: int
 
 
-class Choices(NamedTuple):
-    """A sponsor's reward, and the terms that it has chosen itself. Those that it leaves open are 0."""
-
-    reward: int
-    fee: int = 0
-    rate: int = 0
-    stake: int = 0
-
-
 class Price(NamedTuple):
     """A job's terms, with the `pay` of all trainers and the validators' `fee`.
 
@@ -69,18 +60,29 @@ class Price(NamedTuple):
         return self.fee >= self.overhead * self.pay
 
 
-def price(spec: TrainingSpec, samples_per_s: float, market: Market, choices: Choices) -> Price:
+def price(
+    spec: TrainingSpec,
+    samples_per_s: float,
+    market: Market,
+    reward: int,
+    *,
+    fee: int = 0,
+    rate: int = 0,
+    stake: int = 0,
+) -> Price:
     """Fill in the open terms, with the lowest fee that covers the audits, or else the highest that is possible.
 
-    The result is not checked: its rate is 0 if the reward leaves nothing for trainers.
+    The validators' `fee`, the `rate` per sample and a trainer's `stake` are 0 unless the sponsor has chosen them. The
+    result is not checked: its rate is 0 if the `reward` leaves nothing for trainers.
     """
     samples = spec.steps * spec.global_batch
-    for fee in _possible_fees(market, choices, samples):
-        rate = choices.rate or _sample_rate(choices.reward - fee, samples)
-        stake = choices.stake or _default_stake(spec, samples_per_s, market, rate)
-        terms = TrainingTerms(rate, stake, spec.steps, spec.min_trainers)
+    fees = [fee] if fee else _possible_fees(market, reward, least_pay=samples * max(1, rate))
+    for validator_fee in fees:
+        sample_rate = rate or _sample_rate(reward - validator_fee, samples)
+        trainer_stake = stake or _default_stake(spec, samples_per_s, market, sample_rate)
+        terms = TrainingTerms(sample_rate, trainer_stake, spec.steps, spec.min_trainers)
         overhead = estimate.audit_overhead(spec, terms, samples_per_s, market.validators)
-        found = Price(terms, samples * rate, fee, overhead)
+        found = Price(terms, samples * sample_rate, validator_fee, overhead)
         if found.covers_audits:
             break
     return found
@@ -91,14 +93,11 @@ def ample_reward(pay: int, market: Market) -> int:
     return max(pay + market.least_fee, math.ceil(Fraction(100 * pay, 100 - MAX_FEE_PERCENT)))
 
 
-def _possible_fees(market: Market, choices: Choices, samples: int) -> list[int]:
+def _possible_fees(market: Market, reward: int, least_pay: int) -> list[int]:
     """Return one or more fees, in ascending order."""
-    if choices.fee:
-        return [choices.fee]
     percents = range(DEFAULT_FEE_PERCENT, MAX_FEE_PERCENT + 1)
-    lowest, *higher = (max(market.least_fee, choices.reward * percent // 100) for percent in percents)
-    left_by_trainers = choices.reward - samples * max(1, choices.rate)
-    return [lowest, *(fee for fee in higher if fee <= left_by_trainers)]
+    lowest, *higher = (max(market.least_fee, reward * percent // 100) for percent in percents)
+    return [lowest, *(fee for fee in higher if fee <= reward - least_pay)]
 
 
 def _sample_rate(budget: int, samples: int) -> int:

@@ -344,3 +344,12 @@ def _pending_results(client: ChainClient, address: str) -> list[Pending]:
 def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
     names = ", ".join(job_name(client, job) for job in jobs)
     return f"cannot fetch the rewards of {names}: no peer provided the reward document"
+
+
+def leave_job(session: Session, number: int) -> None:
+    """Leave a job as a trainer, once the user has agreed."""
+    client = session.signer
+    session.confirm(f"Leave job {number}? If training has begun, you cannot rejoin.")
+    client.training.leave(number)
+    when = "once the job has ended" if client.training.trainer(number, client.address).allocation else "now"
+    session.report(Notice(f"left job {number}; you can unstake {when}", Topic.LEFT, job=number))

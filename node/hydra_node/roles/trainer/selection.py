@@ -231,7 +231,7 @@ class JobFinder:
         """Check that this machine computes the right bits, since one wrong bit is slashed. Return its samples/s."""
         worker = self.options.worker
         model, samples = sandbox.open(self.host.ipfs, job.spec, worker)  # which runs the self-test of the device
-        check_first_gradient(model, samples)
+        check_first_gradient(model, samples, job.spec.first_gradient)
         return profiler.measure(model, samples, worker.cpu_limit)
 
     async def _prefetch(self) -> NoReturn:

@@ -10,6 +10,7 @@ import torch
 import transformers
 from tokenizers.processors import TemplateProcessing
 
+from harness.planning import store_program
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import evaluate
 from hydra_node.compute.inputs import open_program, open_samples
@@ -18,8 +19,8 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models import saving
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 
 # Each template marks its responses with [[ and ]], which become generation tags or nothing.
@@ -104,7 +105,7 @@ class Sponsor:
     def draft(self, rows, **options):
         (self.folder / "rows.json").write_text(json.dumps(rows))
         data = self.read(self.folder / "rows.json")
-        return planner.draft(self.ipfs, str(self.model), data.cid, TrainingOptions(**options), self.notes.append)
+        return draft_model(self.ipfs, str(self.model), data.cid, TrainingOptions(**options), self.notes.append)
 
     def samples(self, row):
         """Return the token IDs and the loss mask of each sample of a row."""
@@ -214,7 +215,7 @@ def test_lora_teaches_a_base_model_to_end_its_turn(ipfs, sponsor, tmp_path, is_t
     base.save_pretrained(sponsor.model)
     chats = [[turn("user", str(number)), turn("assistant", "ok")] for number in range(40)]
     drafted = sponsor.draft([{"messages": chat} for chat in chats], lora=8, steps=120, batch=4, lr=5e-3)
-    program = open_program(ipfs, planner.store(ipfs, drafted, TrainingOptions()))
+    program = open_program(ipfs, store_program(ipfs, drafted, TrainingOptions()))
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(program.spec)).parameters
     saving.save_model(program, parameters, tmp_path, is_own=True)

@@ -9,15 +9,16 @@ from torch import nn
 from torch.nn import functional
 from torch.utils.data import TensorDataset
 
+from harness.planning import plan_request
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import HydraError
-from hydra_node.models import custom
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import export, planner
+from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs.evaluate import validation
 
 RANDOM = np.random.default_rng(0)
 X = RANDOM.normal(size=(40, 3))
@@ -26,8 +27,7 @@ Y = (X[:, 0] > 0).astype(np.int64)
 
 def plan(ipfs, module, loss, data, padding=None, **chosen):
     options = TrainingOptions(**{"steps": 4, "batch": 8, "validation_split": 0.0} | chosen)
-    drafted = custom.draft(ipfs, module, loss, data, options, padding=padding or {}, license_name="none")
-    return planner.finalize(ipfs, planner.store(ipfs, drafted, options)).spec
+    return plan_request(ipfs, model=module, loss=loss, data=data, training=options, padding=padding or {}).spec
 
 
 def classify(module, batch):
@@ -99,10 +99,12 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     spec = plan(ipfs, build(), classify, {"x": X, "y": Y}, steps=40, lr=0.1, validation_split=0.2)
     program = open_program(ipfs, spec)
     parameters = train_single(program, *open_samples(ipfs, program).split(spec)).parameters
-    trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
+    trained = trained_model.TrainedModel(
+        1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
+    )
     export.write_folder(ipfs, trained, tmp_path / "out")
     assert "job evaluate 1 --validation" in (tmp_path / "out" / "README.md").read_text()
-    metrics = export.measure(ipfs, trained)
+    metrics = validation.measure(ipfs, trained)
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]
     loaded = build()  # with other random weights, also in its frozen layer
     load_model(loaded, tmp_path / "out" / "model.safetensors")

@@ -8,14 +8,16 @@ import safetensors.torch
 import torch
 import transformers
 
+from harness.planning import store_program
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.exact.weights import Encoding, widen
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import memory_plan, saving
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import export, planner
+from hydra_node.roles.sponsor.jobs import export, model_card, trained_model
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -47,15 +49,15 @@ def save_base(kind, folder, dtype, **config):
 def create_job(ipfs, base, data, lora=2):
     """Return a job's program, and parameters that differ everywhere from the initial ones."""
     options = TrainingOptions(lora=lora, steps=2, batch=2)
-    draft = planner.draft(ipfs, str(base), sharded.write(ipfs, *data, license_name="MIT"), options, lambda _: None)
-    program = open_program(ipfs, planner.store(ipfs, draft, options))
+    draft = draft_model(ipfs, str(base), sharded.write(ipfs, *data, license_name="MIT"), options, lambda _: None)
+    program = open_program(ipfs, store_program(ipfs, draft, options))
     parameters = program.read_parameters()
     parameters += np.random.default_rng(0).normal(0, 0.1, parameters.shape)
     return program, parameters
 
 
 def load_as_the_card_says(recipe, base):
-    [code] = re.findall(r"```python\n(.*)```", export._adapter_usage(recipe), re.DOTALL)
+    [code] = re.findall(r"```python\n(.*)```", model_card._adapter_usage(recipe), re.DOTALL)
     variables = {}
     exec(code.replace('"BASE MODEL"', repr(str(base))), variables)
     return variables["model"]
@@ -112,7 +114,7 @@ def test_changes_that_16_bits_cannot_hold_survive_the_export_of_a_job_without_ad
     program, _ = create_job(ipfs, save_model("llama", tmp_path / "base"), ANSWERS, lora=0)
     parameters = program.read_parameters() * np.float32(1.001)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
-    export.write_folder(ipfs, export.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+    export.write_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
     assert transformers.AutoModelForCausalLM.from_pretrained(tmp_path / "out").dtype is torch.bfloat16
     assert 'subfolder="float32"' in (tmp_path / "out" / "README.md").read_text()
@@ -126,7 +128,7 @@ def test_weights_of_8_bits_are_widened_and_the_card_says_so(ipfs, tmp_path, monk
     base = save_model("llama", tmp_path / "base", tie_word_embeddings=False)
     program, parameters = create_job(ipfs, base, ANSWERS)
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, program.spec.steps)))
-    export.write_folder(ipfs, export.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
+    export.write_folder(ipfs, trained_model.TrainedModel(1, program.spec, checkpoint), tmp_path / "out")
 
     [stored] = (each for name, each in program.read_frozen().items() if "embed_tokens" in name)
     assert stored.encoding is Encoding.INT8

@@ -9,6 +9,7 @@ from torch import nn
 from torch.nn import functional
 from torch.utils.checkpoint import checkpoint
 
+from harness.planning import store_and_check
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.lowering import OPERATORS, layers, pointwise
 from hydra_node.compute.exact.seeding import seeded
@@ -16,8 +17,8 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.models import custom, gradient_check
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 from tests.support.hub import require_model
 from tests.support.ipfs.datasets import picture
 from tests.support.seeds import SEED
@@ -34,9 +35,7 @@ def _seed():
 
 
 def check_draft(ipfs, drafted, options):
-    checks = []
-    planner.store(ipfs, drafted, options, checks.append)
-    return checks[0]
+    return store_and_check(ipfs, drafted, options)[1]
 
 
 @pytest.fixture
@@ -277,7 +276,7 @@ def check_transformer(ipfs, model, kind, **chosen):
     columns = [Column("x", kind), Column("y", "category", "label", names=("a", "b", "c"))]
     data = sharded.write(ipfs, columns, ({"x": inputs[n % 3], "y": n % 3} for n in range(24)), license_name="none")
     options = TrainingOptions(micro_batch=2, **chosen)
-    return check_draft(ipfs, planner.draft(ipfs, str(model), data, options, print), options)
+    return check_draft(ipfs, draft_model(ipfs, str(model), data, options, print), options)
 
 
 @pytest.mark.slow
@@ -309,7 +308,7 @@ def test_a_language_model_that_sees_the_token_that_it_should_predict_is_refused(
     data = sharded.write(ipfs, [Column("text", "text")], rows, license_name="none")
     options = TrainingOptions(micro_batch=2)
     with pytest.raises(HydraError, match="reads later tokens"):
-        check_draft(ipfs, planner.draft(ipfs, str(tmp_path), data, options, print), options)
+        check_draft(ipfs, draft_model(ipfs, str(tmp_path), data, options, print), options)
 
 
 @pytest.mark.slow

@@ -15,6 +15,7 @@ import transformers
 
 from examples.demo import cluster as clusters
 from examples.demo.cluster import SPONSOR, Cluster, Node
+from harness.planning import store_and_check
 from hydra_node.chain.contracts.plan import Parameters
 from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.exact.weights import widen
@@ -22,9 +23,9 @@ from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.models import gradient_check
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -39,9 +40,9 @@ def write_sums(path, prompt_words):
 def prepare(ipfs, folder, data, **chosen):
     options = TrainingOptions(lora=2, micro_batch=1, **chosen)
     cid = importing.create(ipfs, data, ReadOptions(), license_name="none", report=print)
-    drafted = planner.draft(ipfs, str(folder), cid, options, print)
-    checks = []
-    return drafted, open_program(ipfs, planner.store(ipfs, drafted, options, checks.append)), checks[0]
+    drafted = draft_model(ipfs, str(folder), cid, options, print)
+    spec, check = store_and_check(ipfs, drafted, options)
+    return drafted, open_program(ipfs, spec), check
 
 
 def test_a_large_checkpoint_stays_in_16_bits_and_no_weight_is_rounded(ipfs, tmp_path, monkeypatch):

@@ -12,6 +12,7 @@ import torch
 import transformers
 from torch.nn import functional
 
+from harness.planning import store_and_check
 from hydra_node.compute.exact import attention, tracing
 from hydra_node.compute.exact.execution import executor
 from hydra_node.compute.exact.recomputation import with_recomputation
@@ -20,12 +21,12 @@ from hydra_node.compute.fidelity import eager
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model, rebuilding
 from hydra_node.models.huggingface.tasks import vocabulary
 from hydra_node.models.huggingface.tasks.generation import LanguageModeling
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
 from hydra_node.models.recipe import Task, TransformersRecipe
-from hydra_node.roles.sponsor.jobs import planner
 from scripts import model_table
 from scripts.model_table import LENGTHS, LOSSES, MODELS, PAGE
 from tests.support.exact.comparison import distance, exact_gradient, torch_gradient
@@ -143,9 +144,9 @@ def store(ipfs, tmp_path):
         file, options = tmp_path / "rows.json", TrainingOptions(steps=2, batch=4, lora=2, **given)
         file.write_text(json.dumps([row | {"text": f"{row['text']} {copy}"} for row in rows for copy in range(6)]))
         data = importing.create(ipfs, str(file), ReadOptions(), license_name="none", report=print)
-        drafted, checks = planner.draft(ipfs, str(folder), data, options, print), []
-        planner.store(ipfs, drafted, options, checks.append)
-        assert not checks[0].warnings()
+        drafted = draft_model(ipfs, str(folder), data, options, print)
+        _, check = store_and_check(ipfs, drafted, options)
+        assert not check.warnings()
         return drafted
 
     return store

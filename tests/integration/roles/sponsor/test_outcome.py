@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.planning import store_program
 from hydra_node import Client, Config, classify
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
@@ -13,9 +14,11 @@ from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
+from hydra_node.models import saving
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import evaluation, export, planner
+from hydra_node.roles.sponsor.jobs import evaluation, export, trained_model
 from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
@@ -30,8 +33,8 @@ SIZES = {"ant": -5, "cat": 0, "dog": 5}
 @pytest.fixture(autouse=True)
 def _in_a_temporary_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(export, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
-    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
+    monkeypatch.setattr(saving, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(saving, "start_in_advance", lambda *_: None)
 
 
 def write(name, rows) -> str:
@@ -53,12 +56,12 @@ def train(ipfs, model, source, job=1, steps=60):
     if model not in ("mlp", "cnn"):
         model = str(save_model(model, Path(model), **(T5_TOKENS if model == "t5" else {})))
     options = TrainingOptions(steps=steps, batch=8, lr=0.02, validation_split=0)
-    spec = planner.store(ipfs, planner.draft(ipfs, model, store(ipfs, source), options, print), options)
+    spec = store_program(ipfs, draft_model(ipfs, model, store(ipfs, source), options, print), options)
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(spec)).parameters
     checkpoint = ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
-    return export.TrainedModel(job, spec, checkpoint), evaluate(program, parameters, samples).loss
+    return trained_model.TrainedModel(job, spec, checkpoint), evaluate(program, parameters, samples).loss
 
 
 def check(ipfs, data, test, *group_by) -> list[str]:

@@ -14,6 +14,7 @@ import torch
 import transformers
 from sklearn.datasets import load_iris
 
+from harness.planning import plan_request, store_program
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
@@ -27,9 +28,11 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models import saving
 from hydra_node.models.builtin import classify
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs import estimate
-from hydra_node.roles.sponsor.jobs import export, planner
+from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs.evaluate import validation
 from hydra_node.runner import disk
 from tests.support.ipfs.datasets import entry_of
 from tests.support.sandbox import CONFIG_BOMB
@@ -70,7 +73,7 @@ def draft(ipfs, tmp_path, notes):
             model = str(save_model(model, tmp_path / model))
         cid = sharded.write(ipfs, *data, license_name="CC0-1.0")
         chosen = TrainingOptions(**options)
-        return planner.store(ipfs, planner.draft(ipfs, model, cid, chosen, notes.append), chosen)
+        return store_program(ipfs, draft_model(ipfs, model, cid, chosen, notes.append), chosen)
 
     return draft
 
@@ -80,7 +83,9 @@ def train(ipfs, spec):
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(spec)).parameters
-    trained = export.TrainedModel(7, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
+    trained = trained_model.TrainedModel(
+        7, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
+    )
     return trained, evaluate(program, parameters, samples).loss
 
 
@@ -134,9 +139,9 @@ def decoded(ipfs, spec, folder: Path) -> list[tuple[str, str]]:
     ],
 )
 def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, tmp_path, kind, data, options):
-    spec = planner.finalize(ipfs, draft(kind, data, steps=10, lr=0.02, **options)).spec
+    spec = draft(kind, data, steps=10, lr=0.02, **options)
     trained, loss = train(ipfs, spec)
-    metrics = export.measure(ipfs, trained)
+    metrics = validation.measure(ipfs, trained)
     export.write_folder(ipfs, trained, tmp_path / "out", metrics=metrics)
     assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
     program = open_program(ipfs, spec)
@@ -195,22 +200,22 @@ def test_long_text_is_split_without_loss_and_truncation_is_reported(ipfs, draft,
     assert "4 rows truncated to 6 tokens (see --max-length)" in notes
 
 
-def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, draft):
-    plan = planner.finalize(ipfs, draft("bert", TEXTS, steps=2, batch=3))
+def test_short_job_publishes_only_the_rows_that_it_needs(ipfs, tmp_path):
+    data = str(sharded.write(ipfs, *TEXTS, license_name="CC0-1.0"))
+    plan = plan_request(ipfs, model=save_model("bert", tmp_path), data=data, training=TrainingOptions(steps=2, batch=3))
     assert (plan.train, plan.validation) == (6, 2)
 
 
 FIRST_GRADIENTS = """
 import json, sys
-from hydra_node.roles.sponsor.jobs import planner
+from harness.planning import plan_request
 from hydra_node.models.options import TrainingOptions
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 with IpfsClient(sys.argv[1]) as ipfs:
     for model, dataset, lora in json.loads(sys.argv[2]):
         options = TrainingOptions(lora=lora)
-        draft = planner.draft(ipfs, model, Cid.parse(dataset), options, lambda _: None)
-        spec = planner.finalize(ipfs, planner.store(ipfs, draft, options)).spec
+        spec = plan_request(ipfs, model=model, data=dataset, training=options).spec
         print(spec.program, spec.first_gradient)
 """
 
@@ -348,7 +353,7 @@ def test_an_export_hands_on_no_code_path_or_pickle(ipfs, draft, tmp_path):
     ("name", "bomb"), [("config.json", CONFIG_BOMB), ("tokenizer_config.json", {"chat_template": ENDLESS})]
 )
 def test_an_export_that_would_never_end_is_an_error(ipfs, draft, tmp_path, monkeypatch, name, bomb):
-    monkeypatch.setattr(export, "REBUILDING_SECONDS", 20)
+    monkeypatch.setattr(saving, "REBUILDING_SECONDS", 20)
     program = with_settings(open_program(ipfs, draft("llama", ANSWERS)), name, **bomb)
     with pytest.raises(HydraError, match="took more than 20 s"):
         saving.save_model(program, program.read_parameters(), tmp_path)
@@ -432,7 +437,7 @@ def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
     entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(20)))
     cid = save(ipfs, Manifest(schema=schema, columns=columns, license="", rule="", entries=(entry,)))
     options = TrainingOptions(lr=0.05)
-    spec = planner.store(ipfs, planner.draft(ipfs, "mlp", cid, options, print), options)
+    spec = store_program(ipfs, draft_model(ipfs, "mlp", cid, options, print), options)
     export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
     assert classify(tmp_path / "out", rows) == ["negative", "positive"]
 

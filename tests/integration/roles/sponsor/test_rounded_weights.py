@@ -8,6 +8,7 @@ import pytest
 from examples.demo.finetune_job import sample_origins
 from harness.job_data import JobData
 from harness.plain_finetune import PlainModel
+from harness.planning import store_program
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.exact.weights import Encoding
@@ -15,9 +16,9 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import memory_plan, saving
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 from tests.support.data import require_data
 from tests.support.exact.architectures import SMOLLM
 from tests.support.hub import require_model
@@ -52,8 +53,8 @@ def test_the_export_is_within_1_percent_of_float32(ipfs, tmp_path, monkeypatch):
     require_model(SMOLLM)
     # The range of `memory` in which this small model needs 8 bits is narrow, and moves with every saving.
     monkeypatch.setattr(memory_plan, "lossless_encoding", lambda _: Encoding.INT8)
-    draft = planner.draft(ipfs, SMOLLM, sharded.write(ipfs, COLUMNS, rows, license_name="MIT"), OPTIONS, print)
-    program = open_program(ipfs, planner.store(ipfs, draft, OPTIONS))
+    draft = draft_model(ipfs, SMOLLM, sharded.write(ipfs, COLUMNS, rows, license_name="MIT"), OPTIONS, print)
+    program = open_program(ipfs, store_program(ipfs, draft, OPTIONS))
     assert program.spec.frozen_bytes < 1.1 * program.spec.frozen
     train, validation = open_samples(ipfs, program).split(program.spec)
     saving.save_model(program, train_single(program, train, validation.head(1)).parameters, tmp_path)

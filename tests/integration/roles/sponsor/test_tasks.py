@@ -9,16 +9,20 @@ from examples.demo import finetune
 from examples.demo.cluster import Outcome
 from harness.job_data import read_job
 from harness.plain_finetune import PlainModel
+from harness.planning import store_program
 from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
+from hydra_node.models import saving
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.roles.sponsor.jobs import export, planner
+from hydra_node.roles.sponsor.jobs import export, trained_model
+from hydra_node.roles.sponsor.jobs.evaluate.validation import measure
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
@@ -44,7 +48,7 @@ def draft(ipfs, tmp_path):
         file, options = tmp_path / "rows.json", TrainingOptions(**given)
         file.write_text(json.dumps(rows))
         data = importing.create(ipfs, str(file), options.for_reading(ReadOptions()), license_name="none", report=print)
-        return planner.draft(ipfs, str(model), data, options, print)
+        return draft_model(ipfs, str(model), data, options, print)
 
     return draft
 
@@ -69,7 +73,7 @@ def test_every_task_learns(ipfs, draft, tmp_path, task):
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
         rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]
     drafted = draft(model, rows[task.traits.label_kind] * 20, task=task, steps=20, batch=8, lr=0.01)
-    program = open_program(ipfs, planner.store(ipfs, drafted, TrainingOptions()))
+    program = open_program(ipfs, store_program(ipfs, drafted, TrainingOptions()))
     train, validation = open_samples(ipfs, program).split(program.spec)
     trained = train_single(program, train, validation).parameters
     assert evaluate(program, trained, train).loss < evaluate(program, program.read_parameters(), train).loss
@@ -111,19 +115,21 @@ def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config
     ],
 )
 def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, monkeypatch, task, model, answer):
-    monkeypatch.setattr(export, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
-    monkeypatch.setattr(export, "start_in_advance", lambda *_: None)
+    monkeypatch.setattr(saving, "call_once", lambda call, *_: call())  # a sandbox would import transformers again
+    monkeypatch.setattr(saving, "start_in_advance", lambda *_: None)
     # Copies are never held out apart from each other, so one row has an input of its own.
     name, value = next(iter(ROWS[task][1].items()))
     unseen = ROWS[task][1] | {name: ["film", "bad"] if isinstance(value, list) else f"very {value}"}
     rows, out = [*ROWS[task] * 20, unseen], tmp_path / "out"
-    spec = planner.store(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
+    spec = store_program(ipfs, draft(model, rows, steps=80, batch=8, lr=0.02), TrainingOptions())
     program = open_program(ipfs, spec)
     train, validation = open_samples(ipfs, program).split(spec)
     parameters = train_single(program, train, validation).parameters
-    trained = export.TrainedModel(1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps))))
+    trained = trained_model.TrainedModel(
+        1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
+    )
     export.write_folder(ipfs, trained, out)
-    metrics = export.measure(ipfs, trained)
+    metrics = measure(ipfs, trained)
 
     data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")
     assert PlainModel(tmp_path / "initial", data).evaluate()["loss"] == pytest.approx(
@@ -133,7 +139,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
     [given] = predict(task, out, ["good film"])
     if task is Task.REGRESSION:
         assert float(given) == pytest.approx(answer, abs=20)
-        continued = open_program(ipfs, planner.store(ipfs, draft(out, rows), TrainingOptions()))
+        continued = open_program(ipfs, store_program(ipfs, draft(out, rows), TrainingOptions()))
         loss = evaluate(continued, continued.read_parameters(), validation).loss
         assert loss == pytest.approx(metrics["after"]["loss"], abs=1e-3)
     elif task is Task.MULTI_LABEL:
@@ -150,7 +156,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 def test_the_demo_shows_outputs_for_held_out_rows(ipfs, draft, tmp_path, model, columns):
     answers = {"good film": "yes", "bad film": "no"}
     rows = [dict(zip(columns, pair, strict=True)) for pair in answers.items()] * 40
-    spec = planner.store(ipfs, draft(model, rows, validation_split=0.5), TrainingOptions())
+    spec = store_program(ipfs, draft(model, rows, validation_split=0.5), TrainingOptions())
     folder = tmp_path / "demo"
     folder.mkdir()
     (folder / "model").symlink_to("initial")

@@ -13,8 +13,8 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models import custom
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import planner
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.training.pretrained import save_model
 
@@ -60,7 +60,7 @@ def split(ipfs, tmp_path):
             model = str(save_model(model, tmp_path / model))
         (tmp_path / "rows.json").write_text(json.dumps(rows))
         data = importing.create(ipfs, str(tmp_path / "rows.json"), ReadOptions(), license_name="none", report=print)
-        return sides(ipfs, planner.draft(ipfs, model, data, TrainingOptions(**options), print))
+        return sides(ipfs, draft_model(ipfs, model, data, TrainingOptions(**options), print))
 
     return split
 

@@ -6,16 +6,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.planning import store_program
 from hydra_node.compute.inputs import input_bytes, open_program
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.job import pin, pin_inputs
-from hydra_node.roles.sponsor.jobs import planner
 from hydra_node.runner import disk
 from tests.support.training.pretrained import save_model
 
@@ -36,7 +37,7 @@ async def test_the_next_job_on_a_base_model_downloads_none_of_its_weights(tmp_pa
         rows = [{"text": f"{text} {number}"} for number in range(8)]
         data = sharded.write(sponsor.ipfs, [Column("text", "text")], rows, license_name="MIT")
         options = TrainingOptions(lora=rank, steps=2, batch=2)
-        spec = planner.store(sponsor.ipfs, planner.draft(sponsor.ipfs, str(base), data, options, print), options)
+        spec = store_program(sponsor.ipfs, draft_model(sponsor.ipfs, str(base), data, options, print), options)
         pin_inputs(sponsor.ipfs, spec)
         return spec
 

@@ -27,6 +27,7 @@ from tests.support.training.digits import digits_samples, digits_spec, labeled
 from tests.support.training.programs import (
     digits_program,
     mlp,
+    spec_of,
     with_first_gradient,
     with_spec,
 )
@@ -87,7 +88,7 @@ def test_threads_the_reference_and_separate_micro_batches_give_the_same_bits() -
 def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:
     program = with_first_gradient(digits_program(), DATA)
     rescheduled = with_spec(program, steps=7, global_batch=3, codec="int4", local={"steps": 5})
-    check_first_gradient(FlatModel.of(rescheduled), DATA)
+    check_first_gradient(FlatModel.of(rescheduled), DATA, spec_of(program).first_gradient)
 
     class Faulty(FlatModel):
         def gradient(self, samples: Samples) -> Gradient:
@@ -96,7 +97,7 @@ def test_first_gradient_notices_one_wrong_bit_but_not_the_schedule() -> None:
             return computed
 
     with pytest.raises(GradientMismatchError, match="hydra-node doctor"):
-        check_first_gradient(Faulty.of(program), DATA)
+        check_first_gradient(Faulty.of(program), DATA, spec_of(program).first_gradient)
 
 
 def test_empty_batch_has_zero_gradient() -> None:

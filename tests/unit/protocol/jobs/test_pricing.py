@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.protocol.jobs import deterrence, pace
-from hydra_node.protocol.jobs.pricing import Choices, Market, Price, ample_reward, price
+from hydra_node.protocol.jobs.pricing import Market, Price, ample_reward, price
 from tests.support.training.digits import digits_spec
 
 HYDRA = 10**18
@@ -19,7 +19,7 @@ MARKET = Market(1, validators=12, unit=HYDRA, least_fee=40 * HYDRA, usual_stake=
 def price_of(steps: int, trainers: int, market: Market = MARKET, **choices: int) -> Price:
     """Price a job whose steps take a minute."""
     spec = digits_spec(steps=steps, min_trainers=trainers, global_batch=60 * trainers, audit_rate=0.05)
-    found = price(spec, 1.0, market, Choices(REWARD, **choices))
+    found = price(spec, 1.0, market, REWARD, **choices)
     deterrence.check(spec, found.terms, HYDRA_TOKEN)
     return found
 
@@ -46,13 +46,13 @@ def test_a_short_job_asks_for_no_more_stake_than_it_pays_and_is_expensive_to_che
 def test_the_reward_that_an_error_suggests_suffices() -> None:
     spec = digits_spec(steps=10, global_batch=1000, audit_rate=1.0)
     reward = ample_reward(10_000 * HYDRA, MARKET)
-    found = price(spec, 1.0, MARKET, Choices(reward, rate=HYDRA))
+    found = price(spec, 1.0, MARKET, reward, rate=HYDRA)
     assert found.pay + found.fee == reward
 
 
 def test_a_fast_job_gets_a_stake_that_needs_few_certificates() -> None:
     spec = digits_spec(steps=200, audit_rate=0.05)
-    found = price(spec, 1e5, replace(MARKET, chain_id=1337, validators=1), Choices(2000 * HYDRA))
+    found = price(spec, 1e5, replace(MARKET, chain_id=1337, validators=1), 2000 * HYDRA)
     assert spec.steps / pace.segment_steps(spec, found.terms) < 12
 
 

@@ -10,7 +10,7 @@ from hydra_node.datasets.items import Schema
 from hydra_node.gateway.data import examples
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.models.recipe import Task, TransformersRecipe
-from hydra_node.roles.sponsor.jobs import export
+from hydra_node.roles.sponsor.jobs import model_card, trained_model
 from tests.support.training.digits import digits_spec
 
 JUNK = b"not a payload"
@@ -28,8 +28,8 @@ def test_a_title_cannot_hide_the_price_in_a_prompt(monkeypatch, capsys):
 @pytest.mark.parametrize("field", ["title", "description", "dataset"])
 @pytest.mark.parametrize("text", ["<details>", r"\<details>", "![](https://example.org/pixel)"])
 def test_a_model_card_renders_no_markup_of_the_sponsor(field, text):
-    trained = export.TrainedModel(1, digits_spec(provenance={field: text}), CID, ("a step is false",))
-    card = export._model_card(trained, TransformersRecipe(Task.CAUSAL_LM), "none", {})
+    trained = trained_model.TrainedModel(1, digits_spec(provenance={field: text}), CID, ("a step is false",))
+    card = model_card.render_card(trained, TransformersRecipe(Task.CAUSAL_LM), "none", {})
     page = MarkdownIt().render(card)
     assert "<details" not in page and "<img" not in page
 

@@ -24,7 +24,7 @@ from hydra_validator.audit.follower import RefutedStep
 from tests.support.data import mnist
 from tests.support.training.cheats import ALL_ATTACKS
 from tests.support.training.digits import digits_samples, labeled
-from tests.support.training.programs import digits_program, mlp_program
+from tests.support.training.programs import digits_program, mlp_program, spec_of
 from tests.support.validator.following import follow, follower_of
 from tests.support.validator.scripted_swarm import identities
 from tests.support.validator.simulated_trainers import VirtualSwarm, VirtualTimeAdversary
@@ -77,7 +77,7 @@ def train(kind: str) -> Outcome:
         ):
             rng.return_value = draws
             steps = (swarm.next_step(PEERS[-1]) for _ in range(state.step, program.spec.steps))
-            last = follow(follower_of(program, swarm.roster, state, data), steps, program.spec.audit_rate)[-1]
+            last = follow(follower_of(program, swarm.roster, state, data), steps, spec_of(program).audit_rate)[-1]
         if isinstance(last, RefutedStep):
             caught |= dict.fromkeys(last.culprits, state.step)
     return Outcome(accuracy(program, state.parameters, test), caught, Counter(state.sampler_state.credited))

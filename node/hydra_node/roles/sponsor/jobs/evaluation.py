@@ -12,6 +12,7 @@ import msgspec
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets import sharded
+from hydra_node.datasets.campaign_manifest import KeyLookup
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
@@ -44,7 +45,7 @@ def _columns(group_by: Sequence[str]) -> tuple[str, ...]:
 
 
 def check(
-    session: Session, ipfs: IpfsClient, holdout: Holdout, *, dataset: Cid, sources: Iterable[str], report: Listener
+    get_keys: KeyLookup, ipfs: IpfsClient, holdout: Holdout, *, dataset: Cid, sources: Iterable[str], report: Listener
 ) -> None:
     """Read a whole test set as its evaluation will, given the job's `dataset` and the `sources` of that. Blocking.
 
@@ -58,7 +59,7 @@ def check(
         report(Planning(f"test set: {text}"))
 
     training = sharded.open_dataset(ipfs, dataset)
-    with open_holdout(ipfs, holdout, training.used_columns(), note, key_ring(session).get_keys) as table:
+    with open_holdout(ipfs, holdout, training.used_columns(), note, get_keys) as table:
         rows = HoldoutRows.read(table, training.used_columns())
         groups = sum(len(set(grouping)) for grouping in rows.groupings(holdout.group_by))
     overlap = rows.count_in(training)
@@ -137,7 +138,7 @@ async def _evaluate(session: Session, numbers: Sequence[int], holdout: Holdout, 
     busy = Busy("waiting for the results on the test set")
     report(busy)
     from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
-    from hydra_node.roles.sponsor.jobs.export import find_model
+    from hydra_node.roles.sponsor.jobs.trained_model import find_model
 
     @cache
     def note(text: str) -> None:

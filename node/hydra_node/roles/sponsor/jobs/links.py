@@ -1,9 +1,11 @@
 """Choice of synchronous training or DiLoCo, the number of local steps and the codec for the trainers' links."""
 
 import math
-from typing import Literal, NamedTuple
+from collections.abc import Mapping
+from typing import Any, Literal, NamedTuple, TypeVar
 
-from hydra_node.compute.spec import MAX_GLOBAL_BATCH, InvalidSpecError, SgdSpec, TrainingSpec, make, vector_format
+from hydra_node.compute.spec import MAX_GLOBAL_BATCH, EngineSpec, InvalidSpecError, SgdSpec, vector_format
+from hydra_node.models.hyperparameters import apply_overrides
 from hydra_node.protocol.jobs.estimate import LATENCY_SECONDS, relay_seconds
 
 COMPUTE_RATIO = 15  # of computation to communication, which leaves 90% utilization to somewhat faster trainers
@@ -14,23 +16,37 @@ INNER_BETA1 = 0.5  # AdamW restarts at every outer step, so 0.9 would overweight
 INNER_EPS = 1e-5  # keeps a restarted AdamW from turning vanishing gradients into full-size updates
 DAMPING = 0.6  # AdamW's epsilon at a raised rate, over the root mean square of a gradient of norm 1
 
+Spec = TypeVar("Spec", bound=EngineSpec)
+LinkKind = Literal["home", "lan"]
+
 
 class Links(NamedTuple):
     """The trainers' network, and how a job may be adapted to it.
 
     Attributes:
         kind: Where the trainers are.
-        local_steps: Those that the sponsor has asked for, if any; 1 is synchronous.
+        local_steps: Optimizer steps per all-reduce, if the sponsor has chosen them; 1 is synchronous.
         max_lr: How far local steps may raise the learning rate.
         is_closed: Whether the sponsor names the trainers. Only then are local steps chosen without being asked for.
     """
 
-    kind: Literal["home", "lan"] = "lan"
+    kind: LinkKind = "lan"
     local_steps: int | None = None
     max_lr: float = 0.0
     is_closed: bool = False
 
-    def adapt(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec:
+    def choose(
+        self, spec: EngineSpec, samples_per_s: float, overrides: Mapping[str, Any]
+    ) -> tuple[EngineSpec, EngineSpec | None]:
+        """Return the results of `adapt` and `alternative`, with the spec fields that the sponsor sets directly."""
+        if "min_link_speed" in overrides:  # which decides how often trainers can afford to communicate
+            spec = apply_overrides(spec, {"min_link_speed": overrides["min_link_speed"]})
+        alternative = self.alternative(spec, samples_per_s)
+        if alternative and "codec" in overrides:
+            alternative = apply_overrides(alternative, {"codec": overrides["codec"]})
+        return apply_overrides(self.adapt(spec, samples_per_s), overrides), alternative
+
+    def adapt(self, spec: Spec, samples_per_s: float) -> Spec:
         """Return the version of a synchronous float32 spec that suits these links.
 
         Args:
@@ -58,7 +74,7 @@ class Links(NamedTuple):
         outer_steps = math.ceil(spec.steps / max(1, most))
         return with_local_steps(spec, math.ceil(spec.steps / outer_steps), self.max_lr)
 
-    def alternative(self, spec: TrainingSpec, samples_per_s: float) -> TrainingSpec | None:
+    def alternative(self, spec: EngineSpec, samples_per_s: float) -> EngineSpec | None:
         """Return the job with local steps if `adapt` makes it synchronous, and the reverse. Arguments as for `adapt`.
 
         The result is None if the job is synchronous and local steps would not suit it.
@@ -71,13 +87,13 @@ class Links(NamedTuple):
         return trusting if trusting.local else None
 
 
-def exchange_seconds(spec: TrainingSpec) -> float:
+def exchange_seconds(spec: EngineSpec) -> float:
     """Return the duration of one all-reduce on the job's slowest links, or on its relay if that is slower."""
     uplink_seconds = 2 * vector_format(spec).width / spec.min_link_speed
     return LATENCY_SECONDS + max(uplink_seconds, relay_seconds(spec))
 
 
-def with_local_steps(spec: TrainingSpec, count: int, max_lr: float = 0.0) -> TrainingSpec:
+def with_local_steps(spec: Spec, count: int, max_lr: float = 0.0) -> Spec:
     """Group a synchronous spec's steps into outer steps of `count`, rounding the last one up to full size."""
     if count == 1:
         # Without an outer optimizer to average it out, the noise of 4 bits would enter AdamW's second moment.
@@ -101,4 +117,4 @@ def with_local_steps(spec: TrainingSpec, count: int, max_lr: float = 0.0) -> Tra
             # At such a rate, the weights whose gradients are mostly noise would wander off after every restart.
             fields["optimizer"]["eps"] = float(f"{DAMPING / math.sqrt(spec.parameters):.1e}")
     changes = {"steps": steps, "global_batch": spec.global_batch * count}
-    return make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})
+    return spec.make(**fields | changes | {"local": {"steps": count, **OUTER_OPTIMIZER}})

@@ -1,16 +1,18 @@
 """What a sponsor offers for a training job, and the on-chain terms that follow from it."""
 
+from datetime import timedelta
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.compute.spec import TrainingSpec, make
 from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.protocol.jobs import deterrence, estimate, pricing
 from hydra_node.protocol.jobs.estimate import ResourceEstimate
 from hydra_node.protocol.jobs.pace import clock_of
+from hydra_node.protocol.jobs.registration import closing_seconds
 from hydra_node.protocol.terms import (
     BOND_DIVISOR,
     Offer,
@@ -21,7 +23,8 @@ from hydra_node.protocol.terms import (
     validator_stake,
 )
 from hydra_node.roles.participant.account import Amount, positive_amount
-from hydra_node.roles.sponsor.jobs.request import PaymentOptions
+from hydra_node.roles.sponsor.jobs.plan import JobPlan
+from hydra_node.roles.sponsor.jobs.request import JobRequest
 
 DEVNET_REWARD = "2000"
 JOIN_SECONDS = 24 * 3600  # added to the default duration, for trainers to find the job
@@ -38,12 +41,11 @@ def parse_reward(client: ChainClient, reward: Amount) -> int:
 
 
 class Quote(NamedTuple):
-    """The final spec, its checked terms, what a trainer needs for it, and its cost in wei.
+    """A job's checked terms, what a trainer needs for it, and its cost in wei.
 
     The `overhead` is what all `validators` are expected to compute, as a share of what all trainers do.
     """
 
-    spec: TrainingSpec
     offer: Offer
     terms: TrainingTerms
     needs: ResourceEstimate
@@ -58,44 +60,30 @@ class Quote(NamedTuple):
         return self.trainer_pay + self.offer.validator_fee + self.opening_fee
 
 
-def quote(
-    client: ChainClient,
-    reward: int,
-    payment: PaymentOptions,
-    spec: TrainingSpec,
-    samples_per_s: float,
-    *,
-    input_bytes: int,
-    worst_step_seconds: float = 0.0,
-) -> Quote:
+def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
     """Fill in the terms that the sponsor left open, and check all of them against the deployment. Moves no funds.
-
-    Args:
-        client: The sponsor's chain client.
-        reward: The wei to escrow.
-        payment: The sponsor's choices.
-        spec: The planned job.
-        samples_per_s: Throughput of one trainer.
-        input_bytes: Size of the job's program and dataset.
-        worst_step_seconds: One trainer's time for the costliest step, if that has been measured.
 
     Raises:
         InvalidOptionError: An amount is invalid, or the reward leaves no pay for trainers.
         InvalidTermsError: The reward does not cover the job, or the deployment does not admit the terms.
         HydraError: The stake would not deter cheating.
     """
+    spec = plan.spec
+    samples_per_s = plan.samples_per_s
+    payment = request.payment
+    reward = parse_reward(client, request.reward)
     currency = client.currency
     samples = spec.steps * spec.global_batch
     limits = client.escrow.limits()
-    if payment.audit_rate is not None:
-        spec = make(**spec.to_dict() | {"audit_rate": payment.audit_rate})
 
     def chosen(amount: Amount) -> int:
         return positive_amount(amount, currency) if amount != "" else 0
 
     market = _market(client, reward)
-    choices = pricing.Choices(reward, chosen(payment.validator_fee), chosen(payment.rate), chosen(payment.min_stake))
-    terms, pay, fee, overhead = pricing.price(spec, samples_per_s, market, choices)
+    asked_fee = chosen(payment.validator_fee)
+    terms, pay, fee, overhead = pricing.price(
+        spec, samples_per_s, market, reward, fee=asked_fee, rate=chosen(payment.rate), stake=chosen(payment.min_stake)
+    )
     if not pay:
         raise InvalidOptionError(
             "the reward leaves no pay for trainers",
@@ -110,7 +98,7 @@ def quote(
             expected=f"at least {currency.format(least_reward, 'up')}",
             remedy="raise --reward",
         )
-    if pay + fee > reward and not choices.fee:
+    if pay + fee > reward and not asked_fee:
         raise InvalidOptionError(
             f"the reward of {currency.format(reward)} does not cover {samples} samples and their audits",
             expected=f"{currency.format(pricing.ample_reward(pay, market), 'up')}, of which any rest is refunded",
@@ -118,16 +106,16 @@ def quote(
         )
 
     clock = clock_of(market.chain_id)
-    needs = estimate.estimate(spec, terms, samples_per_s, input_bytes, market.validators)
+    needs = estimate.estimate(spec, terms, samples_per_s, plan.input_bytes, market.validators)
     certifying = estimate.certification_seconds(spec, terms, clock)
     needs = needs._replace(
         lan_seconds=max(needs.lan_seconds, certifying), slow_link_seconds=max(needs.slow_link_seconds, certifying)
     )
-    audit_seconds = estimate.audit_window(spec, samples_per_s, input_bytes)
+    audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
     catch_up = estimate.catch_up_seconds(spec, terms, slow_validator, clock)
-    worst_replay = estimate.replay_window(estimate.TIME_MARGIN * worst_step_seconds)
-    demanded = max(catch_up, worst_replay, estimate.shortest_window(spec, slow_validator, input_bytes, clock))
+    worst_replay = estimate.replay_window(estimate.TIME_MARGIN * plan.worst_step_seconds)
+    demanded = max(catch_up, worst_replay, estimate.shortest_window(spec, slow_validator, plan.input_bytes, clock))
     ample = max(estimate.with_margin(audit_seconds, limits.max_window), min(demanded, limits.max_window))
     window = payment.window or default_window(client, ample)
     training_seconds = needs.slow_link_seconds
@@ -140,7 +128,30 @@ def quote(
 
     check_training(client, offer, terms, samples)
     deterrence.check(spec, terms, currency)
-    return Quote(spec, offer, terms, needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
+    return Quote(offer, terms, needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
+
+
+def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: Listener) -> None:
+    """Warn of terms under which validators may decline a job, or it cannot finish. Opening it would burn a fee."""
+    if count_auditors(client) and price.terms.stake > highest_accepted_stake(client):
+        text = "validators may decline so high a stake, and the opening fee is then lost: lower --min-stake"
+        report(Notice(text, Topic.STAKE_TOO_HIGH))
+    clock = clock_of(client.deployment.chain_id)
+    catch_up = estimate.catch_up_seconds(plan.spec, price.terms, plan.samples_per_s, clock)
+    worst_replay = estimate.replay_window(plan.worst_step_seconds)
+    needed = max(
+        estimate.shortest_window(plan.spec, plan.samples_per_s, plan.input_bytes, clock), catch_up, worst_replay
+    )
+    if price.offer.window < needed or price.offer.duration < 2 * catch_up:
+        text = (
+            f"validators as fast as this machine will decline a window below {needed:,} s or a duration below "
+            f"{2 * catch_up:,} s, and the opening fee is then lost: raise --window or --duration"
+        )
+        report(Notice(text, Topic.SHORT_WINDOW))
+    allowed = price.offer.duration - closing_seconds(price.offer.duration, price.offer.window)
+    if allowed < price.needs.lan_seconds:
+        text = f"trainers must stop after {timedelta(seconds=allowed)}, before the last step: raise --duration"
+        report(Notice(text, Topic.SHORT_DURATION))
 
 
 def count_auditors(client: ChainClient) -> int:

@@ -1,6 +1,6 @@
 """Turn the sources that a job names into its one dataset."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 
 from hydra_node.datasets import combining, importing, sharded
@@ -18,17 +18,15 @@ def gather(
     *,
     license_name: str,
     report: Report,
-    on_stored: Callable[[Cid], None],
 ) -> Cid:
     """Import the files among the sources, and combine all of them. Blocking; raises InvalidDataError.
 
     Args:
-        ipfs: The sponsor's node.
+        ipfs: Receives the datasets.
         sources: What `names.resolve` has returned for each name.
         options: How to read files.
         license_name: The license of the files.
         report: Receives what was read, matched and left out.
-        on_stored: Receives each dataset that this pins.
     """
     # Datasets come first, because their columns are settled, whereas a file can be read to fit them.
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
@@ -37,14 +35,11 @@ def gather(
         like = next((first.used_columns() for first in parts.values()), ())
         reading = _without_drop(options, like) if like else options
         cid = importing.create(ipfs, sources[name], reading, license_name=license_name, report=report, like=like)
-        on_stored(cid)
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
         [only] = parts.values()
         return only.cid
-    combined = combining.combine(ipfs, parts, report, standardize=options.scale is None)
-    on_stored(combined)
-    return combined
+    return combining.combine(ipfs, parts, report, standardize=options.scale is None)
 
 
 def _without_drop(options: ReadOptions, like: tuple[Column, ...]) -> ReadOptions:

@@ -17,21 +17,21 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import saving
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import ModuleRecipe
-from hydra_node.roles.sponsor.jobs import export
+from hydra_node.roles.sponsor.jobs import trained_model
 from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics, wanted
 from hydra_node.roles.sponsor.jobs.evaluate.groups import Members
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
 from hydra_node.roles.sponsor.jobs.evaluate.predictions import KnownRecipe, Prediction, metric_of, predict
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Metric, Outcome
-from hydra_node.roles.sponsor.jobs.export import TrainedModel
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.system import filesystem
 
 
 class _Run(NamedTuple):
     """What a job's model made of the test rows."""
 
-    job: int
+    job: int | None
     metric: Metric
     rows: HoldoutRows
     predictions: list[Prediction]
@@ -98,7 +98,7 @@ def _run(ipfs: IpfsClient, model: TrainedModel, recipe: KnownRecipe, rows: Holdo
     program = open_program(ipfs, model.spec)
     # The export is what will be used, and it keeps nothing of a stranger's files that could run code.
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
-        saving.save_model(program, export.read_trained(ipfs, model, program), folder)
+        saving.save_model(program, trained_model.read_trained(ipfs, model, program), folder, is_own=model.is_own)
         predictions = predict(folder, recipe, iter(rows))
     try:
         warnings = rows.warnings(rows.count_in(sharded.open_dataset(ipfs, Cid.parse(model.spec.provenance.dataset))))

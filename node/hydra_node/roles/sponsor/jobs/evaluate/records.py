@@ -1,4 +1,4 @@
-"""The test set that each job was given, and its latest outcome. Both are private files, which no node serves."""
+"""The test set that each job was given, and its model's latest results. All are private files, which no node serves."""
 
 import hashlib
 import logging
@@ -11,6 +11,9 @@ import msgspec
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
 from hydra_node.system import filesystem
+
+Metrics = dict[str, dict[str, float]]
+"""The `loss`, `samples` and any `accuracy` on the validation split, `before` and `after` training."""
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
@@ -45,12 +48,22 @@ def load_outcome(home: Path, checkpoint: str) -> Outcome | None:
     return _load(_file(home, "outcomes", checkpoint.encode()), Outcome)
 
 
+def save_metrics(home: Path, checkpoint: str, metrics: Metrics) -> None:
+    """Remember the validation metrics of the trained parameters with the CID `checkpoint`."""
+    _save(_file(home, "metrics", checkpoint.encode()), metrics)
+
+
+def load_metrics(home: Path, checkpoint: str) -> Metrics:
+    """Return the metrics that `save_metrics` has stored, or an empty mapping."""
+    return _load(_file(home, "metrics", checkpoint.encode()), Metrics) or {}
+
+
 def _file(home: Path, folder: str, key: bytes) -> Path:
     # Validators name the checkpoint, so it could be any text.
     return home / folder / f"{hashlib.sha256(key).hexdigest()}.json"
 
 
-def _save(file: Path, record: Holdout | Outcome) -> None:
+def _save(file: Path, record: Holdout | Outcome | Metrics) -> None:
     filesystem.private_directory(file.parent)
     filesystem.write_private(file, msgspec.json.encode(record))
 

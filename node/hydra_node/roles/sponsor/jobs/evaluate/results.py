@@ -76,7 +76,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """How a job's model did on a test set.
 
     Attributes:
-        job: The job's number.
+        job: The job's number, or None for a local run.
         baseline: The number of the job with which it was compared, if any.
         test: The name of the test set, without its folder.
         metric: "accuracy", "absolute error" or "loss per token".
@@ -90,7 +90,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         warnings: What limits these results, such as test rows that were also trained on.
     """
 
-    job: int
+    job: int | None
     baseline: int | None = None
     test: str
     metric: Metric

@@ -50,7 +50,8 @@ def campaign_options(outcome: Outcome) -> str:
 
 def headline(outcome: Outcome) -> str:
     """Return the overall score and any warnings."""
-    overall = f"job {outcome.job} on {outcome.test}: {outcome.metric} {_with_rows(outcome.metric, outcome.overall)}"
+    subject = f"job {outcome.job}" if outcome.job else "the model"
+    overall = f"{subject} on {outcome.test}: {outcome.metric} {_with_rows(outcome.metric, outcome.overall)}"
     return "\n".join([overall, *(f"warning: {each}" for each in outcome.warnings)])
 
 

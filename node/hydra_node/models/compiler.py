@@ -1,0 +1,169 @@
+"""From a model and its data to a program: `draft_model`, then `compile_draft`. Both block."""
+
+import contextlib
+import math
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from hydra_node.compute.engine import profiler, tab_memory
+from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, Bucket, sample_bytes
+from hydra_node.compute.engine.program import Program, load_program
+from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
+from hydra_node.compute.inputs import open_samples
+from hydra_node.compute.spec import EngineSpec
+from hydra_node.datasets import sharded
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models import buckets, builtin, packaging, phones
+from hydra_node.models.draft import Draft
+from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
+from hydra_node.models.memory_plan import Budget
+from hydra_node.models.options import ANOTHER_MODEL, Note, TrainingOptions
+from hydra_node.models.recipe import RECIPE_FILE, SmallModel, TransformersRecipe
+
+
+def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
+    """Build the model, infer its task and hyperparameters, and store the preprocessed data.
+
+    Args:
+        ipfs: Holds the data, and receives the preprocessed samples.
+        model: "mlp", "cnn", a folder or a hub name.
+        dataset: CID of the data.
+        options: The sponsor's choices.
+        note: Receives progress, decisions and changes to the data.
+
+    Raises:
+        InvalidRequestError: The model, the data and the options do not fit together.
+        UnsupportedModelError: A transformers model cannot be loaded.
+    """
+    data = sharded.open_dataset(ipfs, dataset)
+    for name, limit in data.crowded_columns().items():
+        note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
+    if model in tuple(SmallModel):
+        return builtin.draft(ipfs, SmallModel(model), data, options, note)
+    from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
+
+    return finetuning.draft(ipfs, model, data, options, note)
+
+
+def compile_draft(
+    ipfs: IpfsClient,
+    drafted: Draft,
+    options: TrainingOptions,
+    folder: Path,
+    note: Note,
+    *,
+    ceiling_bytes: float = math.inf,
+) -> tuple[Program, GradientCheck]:
+    """Trace a draft into a program that fits the trainers' memory, and compare its gradient with PyTorch's.
+
+    Args:
+        ipfs: Holds the draft's samples.
+        drafted: The model, its loss and its data.
+        options: The sponsor's choices.
+        folder: An empty folder for the program's files. The program reads its weights from there.
+        note: Receives what is done to fit the memory.
+        ceiling_bytes: The memory of the smallest machine that a validator may have. It limits `options.memory`.
+
+    Returns:
+        The program, with the draft's schedule in synchronous steps, and the result of the comparison.
+
+    Raises:
+        UnsupportedOperatorError: The model uses an operator that exact arithmetic lacks, or branches on a value.
+        UnsupportedModelError: The program would not train the model as torch does.
+        InvalidRequestError: The job does not fit `options.memory`, or its gradient is zero or not finite.
+        InvalidSpecError: An option is outside the limits of a spec.
+    """
+    options = replace(options, memory=min(options.memory, ceiling_bytes / 1e9))
+    share = drafted.schedule["global_batch"] / options.min_trainers
+    shapes = _choose_buckets(drafted, options, share)
+    with _naming_the_architecture(drafted):
+        traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
+
+    budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
+    plan = traced.fastest_plan(budget)
+    has_frozen_weights = not all(each.requires_grad for each in drafted.module.parameters())
+    if slowdowns := plan.slowdowns(has_frozen_weights=has_frozen_weights):
+        limit = "see --memory" if budget.machine_bytes < ceiling_bytes else "the most that this network allows"
+        phone = " and a phone's browser" if options.browsers else ""
+        note(f"to fit a machine with {options.memory:g} GB ({limit}){phone}, trainers {' and '.join(slowdowns)}")
+
+    for file_name, content in drafted.files.items():
+        (folder / file_name).write_bytes(content)
+    (folder / RECIPE_FILE).write_bytes(msgspec.json.encode(drafted.recipe))
+    counts = traced.write(folder, plan, drafted.targets_per_sample)
+
+    # Checking the files, and not the trace, also covers what writing them has rounded.
+    spec = EngineSpec.make(dataset=str(drafted.dataset), **counts._asdict(), **drafted.schedule)
+    program = load_program(spec, folder.iterdir())
+    if options.browsers:
+        _check_tab(program, note)
+    train, _ = open_samples(ipfs, program).split(spec)
+    with _naming_the_architecture(drafted):
+        return program, check_gradient(drafted, program, train)
+
+
+@contextlib.contextmanager
+def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
+    """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
+    if not isinstance(drafted.recipe, TransformersRecipe):
+        yield
+        return
+    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
+
+    model: Any = drafted.module
+    try:
+        with library_errors("run it"):
+            yield
+    except UntrainedStatisticsError:
+        raise  # its remedy needs no change to the code
+    except UnsupportedModelError as error:
+        if isinstance(error.__cause__, OSError | MemoryError):
+            raise error.__cause__ from None  # this machine is at fault, and not the model
+        raise type(error)(
+            f"cannot train this {model.config.model_type} model: {error.what}", remedy=ANOTHER_MODEL
+        ) from error
+
+
+def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:
+    row_limit = phones.max_rows(share) if options.browsers else MAX_MICRO_BATCH
+    if not drafted.lengths:
+        return [buckets.fixed_shape_bucket(drafted.feeds, share, options.micro_batch, row_limit)]
+    overhead = buckets.overhead_tokens(drafted.module, options.memory * 1e9)
+    if options.browsers:
+        overhead = max(overhead, phones.OVERHEAD_TOKENS)
+    affordable = buckets.affordable_buckets(drafted.module)
+    chosen = buckets.choose_buckets(
+        drafted.lengths,
+        share,
+        overhead=overhead,
+        max_buckets=affordable,
+        min_saving=buckets.worthwhile_saving(drafted.module, drafted.lengths, share * drafted.schedule["steps"]),
+        max_rows=options.micro_batch,
+        row_limit=row_limit,
+    )
+    comparable_tokens = affordable_tokens(drafted)
+    if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
+        length = int(min(comparable_tokens, chosen[0].length - 1))
+        chosen.insert(0, Bucket(length=length, rows=1, cost=length + overhead))
+    return chosen
+
+
+def _budget(drafted: Draft, options: TrainingOptions, shapes: Sequence[Bucket], share: float) -> Budget:
+    samples = drafted.schedule["global_batch"] + max(bucket.rows for bucket in shapes)
+    batch_bytes = profiler.batch_bytes(samples, sample_bytes(drafted.feeds, shapes[-1].length))
+    tab_bytes = tab_memory.PHONE_BYTES if options.browsers else math.inf
+    frequencies = buckets.frequencies(shapes, drafted.lengths, share) if drafted.lengths else {}
+    return Budget(options.memory * 1e9, batch_bytes, frequencies, tab_bytes=tab_bytes)
+
+
+def _check_tab(program: Program, note: Note) -> None:
+    """Tell the sponsor if a job for browsers excludes phones. Raises UnsupportedModelError if no browser fits it."""
+    needed = tab_memory.plan_tab(program).nbytes
+    if needed > tab_memory.PHONE_BYTES:
+        note(f"a browser needs about {needed / 1e9:.2f} GB for this job, which excludes phones with little memory")

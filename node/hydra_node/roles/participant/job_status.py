@@ -1,0 +1,95 @@
+"""The state of a training job, as `hydra-node job show` prints it."""
+
+import asyncio
+from dataclasses import dataclass
+
+from hydra_node.chain.bindings.events import Accused, RoundSettled, TrainingOpened
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
+from hydra_node.protocol.jobs.accusation_outcome import outcome_of
+from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+
+
+@dataclass(frozen=True, kw_only=True)
+class JobStatus(EscrowStatus):
+    """A training job's escrow, terms, progress and trainers. Steps are counted as on chain: one for each all-reduce.
+
+    Attributes:
+        launch: How often the committee has started the training.
+        roster: The wallets that the current launch takes in.
+        named_trainers: The only wallets that may join a closed job, or None if the job is open.
+        trainers: The wallets that have joined.
+        spec: What is trained and how, or None if no peer provides it.
+        pay: Each trainer's `account` and `samples` in the latest final round, with an `explanation`.
+    """
+
+    rate_per_sample_wei: int
+    min_stake_wei: int
+    steps: int
+    certified_steps: int
+    certified_state: str | None
+    launch: int
+    roster: list[str]
+    expelled: list[str]
+    accusations: list[str]
+    settled_rounds: int
+    named_trainers: list[str] | None
+    trainers: list[str]
+    spec: TrainingSpec | None
+    pay: list[dict[str, object]]
+
+
+def _pay(client: ChainClient, ipfs: IpfsClient, number: int, trainers: list[str]) -> list[dict[str, object]]:
+    """Return each trainer's pay in the latest settlement."""
+    rounds = settlements.settled_rounds(client.history, number)
+    if not rounds:
+        return []
+    try:
+        document = settlements.read(ipfs, rounds[-1], FETCH_TIMEOUT)
+    except HydraError as error:
+        return [{"account": account.lower(), "explanation": str(error)} for account in trainers]
+    return [each.summary() | {"explanation": each.explain()} for each in document.trainers]
+
+
+def job_status(session: Session, number: int) -> JobStatus:
+    """Read a job's state from the chain, and its spec and pay from peers."""
+    client = session.reader
+    escrow = escrow_fields(client, number)
+    terms = client.training.terms(number)
+    head = head_of(client.history, number)
+    accusations = client.history.find(Accused, job_id=number)
+    (opened,) = client.history.find(TrainingOpened, job_id=number)
+    trainers = list(enrollment_of(client, number).joined_in)
+
+    async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
+        async with Node(session).ephemeral(client) as host:
+            spec = await fetch_spec(client, host.ipfs, number)
+            return spec, await asyncio.to_thread(_pay, client, host.ipfs, number, trainers)
+
+    spec, pay = session.run(fetch)
+    return JobStatus(
+        **escrow,
+        rate_per_sample_wei=terms.rate_per_sample,
+        min_stake_wei=terms.stake,
+        steps=terms.steps,
+        certified_steps=head.step,
+        certified_state=head.state.hex() or None,
+        launch=head.launch,
+        roster=list(head.roster),
+        expelled=sorted(head.expelled),
+        accusations=[f"{each.number} {outcome_of(client.history, each)}" for each in accusations],
+        settled_rounds=len(client.history.find(RoundSettled, job_id=number)),
+        named_trainers=list(opened.trainers) or None,
+        trainers=trainers,
+        spec=spec,
+        pay=pay,
+    )

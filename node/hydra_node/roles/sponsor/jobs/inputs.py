@@ -1,0 +1,180 @@
+"""What the names in a request stand for, and the private block store in which a job's inputs are prepared.
+
+Planning stores a model and its data before the sponsor has agreed to publish anything. The wallet's node would serve
+them to any peer that knows their CIDs, and keep them after a crash. So they go to a temporary store that no peer can
+reach, and are copied to the node only for a confirmed job.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.datasets import importing
+from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import InvalidOptionError
+from hydra_node.ipfs.blockstore.fetching import FetchingReader
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.ipfs.kubo.server import KuboRpcServer
+from hydra_node.models.recipe import SmallModel
+from hydra_node.p2p.host import Host
+from hydra_node.roles.participant.datasets import key_ring
+from hydra_node.roles.sponsor.campaigns import names
+from hydra_node.roles.sponsor.jobs import evaluation
+from hydra_node.roles.sponsor.jobs.evaluate import records
+from hydra_node.roles.sponsor.jobs.export import check_destination
+from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.session.arguments import require_type
+from hydra_node.session.node import Node
+from hydra_node.session.session import Session
+from hydra_node.system import extras
+from hydra_node.system.sandbox.scratch import Scratch
+from hydra_node.system.terminal import pluralize
+
+MAX_NAMED_TRAINERS = 256  # as in TrainingRegistry
+_COPIED_BLOCKS = 64  # at a time
+
+
+class JobInputs(NamedTuple):
+    """What the names in a request stand for.
+
+    Attributes:
+        sources: The path, hub name or CID behind each name in the data. Empty for the arrays of a module.
+        holdout: The test set, if there is one.
+        trainers: The distinct addresses of the named trainers, sorted.
+        get_keys: Finds the keys of a sealed test set.
+    """
+
+    sources: dict[str, str]
+    holdout: records.Holdout | None
+    trainers: list[str]
+    get_keys: KeyLookup = no_keys
+
+
+def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
+    """Look up the data and the trainers that a request names. Only `campaign:N` needs a chain, and waits for its end.
+
+    Raises:
+        InvalidOptionError: The request names too few or too many trainers, or has reading options but no file.
+    """
+    require_type("request", request, JobRequest)
+    extras.require(extras.Extra.SPONSOR)
+    trainers = sorted({session.address_of(each) for each in request.trainers})
+    _check_trainers(len(trainers), request.training.min_trainers)
+
+    sources = {name: names.resolve(session, name) for name in names.names_in(request.data)}
+    if sources and all(map(importing.dataset_cid, sources.values())):
+        _reject_reading_options(request)
+
+    holdout = None
+    if request.test is not None:
+        # The other options choose the training data's columns. One that is dropped there may define the groups here.
+        options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
+        holdout = evaluation.locate(session, request.test, request.group_by, options)
+    return JobInputs(sources, holdout, trainers, key_ring(session).get_keys)
+
+
+def _check_trainers(count: int, needed: int) -> None:
+    if 0 < count < needed:
+        raise InvalidOptionError(
+            f"the job names {pluralize(count, 'trainer')}, so it could never start",
+            expected=f"at least {needed}",
+            remedy="add a --trainer, or lower --min-trainers",
+        )
+    if count > MAX_NAMED_TRAINERS:
+        raise InvalidOptionError(f"the job names {count:,} trainers", expected=f"at most {MAX_NAMED_TRAINERS}")
+
+
+def _reject_reading_options(request: JobRequest) -> None:
+    given = [name for name, value in vars(request.columns).items() if value != getattr(ReadOptions, name)]
+    if request.license_name != "none":
+        given.append("license")
+    if given:
+        option = "--" + given[0].replace("_", "-")
+        raise InvalidOptionError(
+            f"{option} cannot be used with a campaign's data or a dataset CID", remedy=f"remove {option}"
+        )
+
+
+def check_out(request: JobRequest, out: Path) -> None:
+    """Raise a HydraError unless the model of a request can be saved as `out`."""
+    if out.exists():
+        raise InvalidOptionError(
+            f"{out} exists", remedy="choose another --out; if this request has a job already, it is not paid again"
+        )
+    check_destination(out)
+    # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
+    paths = list(names.names_in(request.data))
+    if isinstance(request.model, str | Path) and str(request.model) not in tuple(SmallModel):
+        paths.append(str(request.model))
+    if request.test is not None:
+        paths.append(str(request.test))  # no part of the key, but it is read after the export
+    for name in paths:
+        if out.resolve().is_relative_to(Path(name).expanduser().resolve()):
+            raise InvalidOptionError(
+                f"saving the model as {out} would change the job's input {name!r}", remedy="choose another --out"
+            )
+
+
+@contextlib.contextmanager
+def temporary_store() -> Iterator[BlockStore]:
+    """Yield an empty block store. It is deleted on exit or, if this process is killed, by the next one."""
+    scratch = Scratch.create()
+    try:
+        yield BlockStore(scratch.folder)
+    finally:
+        scratch.delete()
+
+
+@contextlib.asynccontextmanager
+async def open_store(session: Session, inputs: JobInputs, store: BlockStore) -> AsyncIterator[IpfsClient]:
+    """Yield a client of a temporary store. It contacts peers only if the inputs include a CID, to read that dataset."""
+    sources = list(inputs.sources.values())
+    if inputs.holdout:
+        sources.append(inputs.holdout.source)
+    async with contextlib.AsyncExitStack() as stack:
+        fetch = None
+        if any(map(importing.dataset_cid, sources)):
+            chain = await asyncio.to_thread(reachable_chain, session)
+            host = await stack.enter_async_context(Node(session).guest(chain))
+            fetch = partial(_fetch_through, host, store)
+        server = await stack.enter_async_context(KuboRpcServer(store, fetch))
+        yield stack.enter_context(IpfsClient(server.api))
+
+
+def reachable_chain(session: Session) -> ChainClient | None:
+    """Return a connection that needs no wallet, or None if no network is configured or its endpoint is down."""
+    if not session.has_network:
+        return None
+    try:
+        return session.reader
+    except RpcUnavailableError as error:
+        session.note(f"going on without the chain: {error.what}")
+        return None
+
+
+async def _fetch_through(host: Host, store: BlockStore, *cids: Cid) -> None:
+    reader = FetchingReader(host.store, host.fetch)
+    await reader.prefetch(cids)
+    blocks = {cid: await reader.get(cid) for cid in cids}
+    await asyncio.to_thread(store.put_all, blocks)
+
+
+def copy_inputs(spec: TrainingSpec, source: BlockStore, target: BlockStore) -> None:
+    """Copy and pin a job's program, its samples and any data that was imported for it. Raises StorageError."""
+    wanted = {spec.program, spec.dataset, spec.provenance.dataset}
+    for root in source.pins():
+        if str(root) in wanted:
+            # Blocks that the target has are written too. If they are unpinned, that keeps them from being collected.
+            blocks = list(source.walk(root))
+            for start in range(0, len(blocks), _COPIED_BLOCKS):
+                target.put_all({cid: source.get(cid) for cid in blocks[start : start + _COPIED_BLOCKS]})
+            target.pin(root)

@@ -1,0 +1,134 @@
+"""Train a request on this machine, with no chain, wallet or peers: `hydra-node job create --local`.
+
+The plan, the steps and the export are those of a paid job with one trainer, so both end with the same weights.
+"""
+
+import asyncio
+import contextlib
+import hashlib
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import joblib
+import msgspec
+from filelock import FileLock, Timeout
+
+from hydra_node.compute.spec import TrainingSpec, parse
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Notice, Plan, Topic
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.options import DEFAULT_TRAINERS
+from hydra_node.roles.sponsor.jobs import export, summary
+from hydra_node.roles.sponsor.jobs.evaluate import validation, wording
+from hydra_node.roles.sponsor.jobs.inputs import JobInputs, check_out, open_store, resolve_inputs, temporary_store
+from hydra_node.roles.sponsor.jobs.plan import plan
+from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.runner.local_training import train_alone
+from hydra_node.session.arguments import require_type
+from hydra_node.session.operation import if_interrupted
+from hydra_node.session.session import Session
+from hydra_node.system import filesystem
+from hydra_node.system.allocator import release_freed_memory
+from hydra_node.system.filesystem import write_private
+
+
+def plan_locally(session: Session, request: JobRequest) -> Plan:
+    """Return the plan of a local run, and keep nothing of it."""
+    request = _for_this_machine(session, request)
+    inputs = resolve_inputs(session, request)
+    with temporary_store() as store:
+
+        async def work(report: Listener) -> Plan:
+            async with open_store(session, inputs, store) as ipfs:
+                return summary.show_local(
+                    await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
+                )
+
+        return session.run(work)
+
+
+def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExported:
+    """Plan a request, train it on all cores, and save the model as `out`. Another call resumes."""
+    request = _for_this_machine(session, request)
+    check_out(request, out)
+    inputs = resolve_inputs(session, request)
+
+    async def work(report: Listener) -> ModelExported:
+        async with open_store(session, inputs, store) as ipfs:
+            planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
+            release_freed_memory()
+            folder = session.config.home / "local" / _run_name(request, planned.spec)
+            hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
+            with _locked(folder), if_interrupted(report, hint):
+                spec = _first_spec(folder, planned.spec)
+                summary.show_local(planned._replace(spec=spec), report)
+                checkpoint = await train_alone(ipfs, spec, folder, joblib.cpu_count(), report)
+                trained = TrainedModel(None, spec, checkpoint, is_own=True)
+                exported = await _measure_and_export(ipfs, trained, inputs, out, report)
+            filesystem.discard(folder)
+        return exported
+
+    with temporary_store() as store:
+        return session.run(work)
+
+
+def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:
+    """Return a request whose defaults suit one trainer."""
+    require_type("request", request, JobRequest)
+    if request.reward != "" or request.payment != PaymentOptions():
+        session.note("a local run pays nobody, so the reward and its terms are not used or checked")
+    if request.training.min_trainers == DEFAULT_TRAINERS:
+        request = replace(request, training=replace(request.training, min_trainers=1))
+    return request
+
+
+def _run_name(request: JobRequest, spec: TrainingSpec) -> str:
+    """Return a name that two runs share only if they train the same program on the same samples in the same way."""
+    choices = [request.training, request.links, request.local_steps, request.spec, bool(request.trainers)]
+    identity = msgspec.json.encode([spec.program, spec.dataset, choices], order="deterministic", enc_hook=str)
+    return hashlib.sha256(identity).hexdigest()[:32]
+
+
+def _first_spec(folder: Path, planned: TrainingSpec) -> TrainingSpec:
+    """Return the spec with which a run began. A new plan may differ, since local steps follow a measured speed."""
+    file = folder / "spec.json"
+    if not file.exists():
+        write_private(file, planned.canonical_bytes())
+    return parse(file.read_bytes()).replace(provenance=planned.provenance)
+
+
+@contextlib.contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    lock = FileLock(filesystem.private_directory(folder) / "lock")
+    try:
+        lock.acquire(blocking=False)
+    except Timeout:
+        raise HydraError("this request is already being trained here", remedy="wait for that run, or stop it") from None
+    try:
+        yield
+    finally:
+        lock.release()
+
+
+async def _measure_and_export(
+    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
+) -> ModelExported:
+    """Measure first, so that the card has the results. If that fails, a repeated run resumes after the last step."""
+    from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
+
+    report(Busy("waiting for the model's results"))
+    metrics = await asyncio.to_thread(validation.measure, ipfs, trained)
+    outcome = None
+    if inputs.holdout:
+        # Planning has read the test set, and reported all that there is to say about it.
+        (outcome,) = await asyncio.to_thread(measure, ipfs, [trained], inputs.holdout, lambda _: None, inputs.get_keys)
+        report(Evaluated(wording.for_terminal(outcome), msgspec.to_builtins(outcome)))
+
+    report(Busy("waiting for the export"))
+    await export.write_model(ipfs, trained, out, outcome, metrics)
+    lines = [f"{out}: the model of this run, {trained.checkpoint}", *validation.describe_stages(metrics)]
+    exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(out), metrics)
+    report(exported)
+    return exported

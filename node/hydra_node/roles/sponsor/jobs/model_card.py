@@ -1,0 +1,208 @@
+"""The README.md of an exported model: what was trained, how well, how it was checked, and how to load it."""
+
+import json
+from collections.abc import Sequence
+
+from hydra_node.compute.spec import describe_model, job_title
+from hydra_node.datasets import columns
+from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.models.recipe import (
+    ADAPTER_FOLDER,
+    UNROUNDED_FOLDER,
+    WEIGHTS_FILE,
+    FloatType,
+    NetworkRecipe,
+    Recipe,
+    TransformersRecipe,
+)
+from hydra_node.protocol.jobs.head import Certification
+from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
+from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
+from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_stages
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.system.terminal import pluralize
+
+_CARD = """\
+---
+tags: [hydra]
+{header}---
+# Model of {origin}
+{facts}
+
+## Metrics
+{metrics}
+{test_results}
+## Verification
+{verification}
+
+## Usage
+```python
+{usage}
+```
+{adapter}{rounding}"""
+_ADAPTER_USAGE = """
+The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model's name or folder:
+```python
+from peft import PeftModel
+from transformers import AutoConfig, {auto_class}
+
+config = AutoConfig.from_pretrained(".")
+base = {auto_class}.from_pretrained("BASE MODEL", config=config{options})
+model = PeftModel.from_pretrained(base, "{folder}")
+```
+"""
+_ROUNDING = """
+Any metrics above were measured before the weights were rounded to {dtype}, which can undo much of a short training.
+{remedy}
+"""
+_METRIC_NOTES: dict[columns.LabelKind | None, str] = {
+    None: "- Loss and accuracy are per predicted token.",
+    "categories": "- A sample is correct if exactly its classes score above 0.5.",
+    "number": "- The loss refers to standardized labels. The model's score has their original unit.",
+    "tags": "- Loss and accuracy are per word, including words outside any entity.",
+}
+_SEQ2SEQ_USAGE = """\
+# transformers 5 has no pipeline for encoder-decoder text models.
+from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
+
+tokenizer = AutoTokenizer.from_pretrained(".")
+model = AutoModelForSeq2SeqLM.from_pretrained(".")
+tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
+print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
+_NETWORK_USAGE = """\
+from hydra_node import classify  # needs Hydra with the extra "sponsor"
+
+row = {"COLUMN": "VALUE"}  # fill in each of the input columns above
+print(classify(".", [row]))"""
+
+
+def _metrics_section(trained: TrainedModel, recipe: Recipe, metrics: Metrics) -> str:
+    if not trained.spec.validation_split:
+        return "The job had no validation split."
+    if not metrics:
+        return f"The validation split was not measured: run `hydra-node job evaluate {trained.job_id} --validation`."
+    lines = [f"- {line}" for line in describe_stages(metrics)]
+    if isinstance(recipe, TransformersRecipe):
+        lines.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
+    return "\n".join(lines).strip()
+
+
+def _usage(recipe: Recipe) -> str:
+    if isinstance(recipe, TransformersRecipe):
+        traits = recipe.task.traits
+        if not traits.pipeline:
+            return _SEQ2SEQ_USAGE
+        arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
+        return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
+    if isinstance(recipe, NetworkRecipe):
+        return _NETWORK_USAGE
+    return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
+
+
+def _adapter_usage(recipe: Recipe) -> str:
+    if not isinstance(recipe, TransformersRecipe) or not recipe.lora:
+        return ""
+    head = recipe.task.traits.head
+    irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM"}
+    auto_class = "AutoModelFor" + irregular.get(head, head.title().replace("_", ""))
+    options = "" if recipe.task.generates else ", ignore_mismatched_sizes=True"  # the adapter replaces the head
+    return _ADAPTER_USAGE.format(folder=ADAPTER_FOLDER, auto_class=auto_class, options=options)
+
+
+def _describe_rounding(recipe: Recipe) -> str:
+    if not isinstance(recipe, TransformersRecipe) or recipe.dtype is FloatType.FLOAT32:
+        return ""
+    if recipe.needs_unrounded_copy:
+        remedy = f'`from_pretrained(".", subfolder="{UNROUNDED_FOLDER}")` loads them as they were trained.'
+    elif recipe.lora:
+        remedy = "The adapter is not rounded."
+    else:
+        return ""
+    return _ROUNDING.format(dtype=recipe.dtype, remedy=remedy)
+
+
+def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
+    dtype = recipe.dtype if isinstance(recipe, TransformersRecipe) else FloatType.FLOAT32
+    if has_8_bits:
+        return f"{dtype}. The job had the frozen weights only in 8 bits, so they differ slightly from the original ones"
+    return dtype
+
+
+def _describe_columns(recipe: NetworkRecipe, role: columns.Role) -> str:
+    return "; ".join(f"{column.name!r}, {column.describe()}" for column in columns.with_role(recipe.columns, role))
+
+
+def describe_coverage(audit_rate: float, certifications: Sequence[Certification]) -> str:
+    """Say how much of the certified work an honest committee has replayed."""
+    if not certifications:
+        return "No step was certified."
+    fewest = min(each.signers for each in certifications)
+    certified = f"Each step was certified by at least {pluralize(fewest, 'validator')}."
+    if audit_rate == 0:
+        return f"{certified} They checked its signatures, and replayed nothing."
+    if audit_rate == 1:
+        return f"{certified} Each of them had to replay it first."
+    return (
+        f"{certified} The committee was paid to replay {100 * audit_rate:g}% of the steps in full, and enough single "
+        "contributions that skipping work loses money. That does not exclude a false step."
+    )
+
+
+def _describe_verification(trained: TrainedModel) -> str:
+    if trained.job_id is None:
+        return "This model was trained on its sponsor's own machine. Nobody else computed or checked any step."
+    command = f"hydra-node job verify {trained.job_id}"
+    paragraphs = [
+        CARD_WORDING[trained.assurance],
+        describe_coverage(trained.spec.audit_rate, trained.certifications),
+        *(f"**Warning:** {warning}." for warning in trained.warnings),
+        f"To replay all of it on any machine, while a peer has the job's records, run `{command}`.",
+    ]
+    return "\n\n".join(paragraphs)
+
+
+def render_card(
+    trained: TrainedModel,
+    recipe: Recipe,
+    data_license: str,
+    metrics: Metrics,
+    *,
+    has_8_bits: bool = False,
+    test_results: str = "",
+) -> str:
+    """Return a model card in Markdown. `test_results` is a further section, from `wording.for_card`."""
+    spec = trained.spec
+    origin = spec.provenance
+    header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
+    if isinstance(recipe, TransformersRecipe):
+        header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
+    facts = {
+        "Title": job_title(spec),
+        "Model": describe_model(spec),
+        "Weights": _describe_weights(recipe, has_8_bits),
+        "Base model revision": origin.revision,
+        "Base model license": (origin.model_license or "unknown") if origin.model else "",
+        "Dataset CID": origin.dataset or spec.dataset,
+        "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
+        "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
+        + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
+        "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
+        "Program CID (graphs and initial weights)": spec.program,
+        "Arithmetic": f"exact, version {spec.arithmetic}",
+        "Trained parameters CID": trained.checkpoint,
+        "Spec SHA-256": spec.digest().hex(),
+    }
+    if isinstance(recipe, NetworkRecipe):
+        facts["Input columns"] = _describe_columns(recipe, "input")
+        facts["Predicted column"] = _describe_columns(recipe, "label")
+    return _CARD.format(
+        header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
+        origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",
+        facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
+        metrics=_metrics_section(trained, recipe, metrics),
+        test_results=test_results,
+        verification=_describe_verification(trained),
+        usage=_usage(recipe),
+        adapter=_adapter_usage(recipe),
+        rounding=_describe_rounding(recipe),
+    )

@@ -1,0 +1,190 @@
+"""From a request to the spec of a job. Read `plan` from top to bottom. It needs no chain, and spends nothing."""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from dataclasses import replace
+from importlib.metadata import version
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.model import FlatModel, first_gradient
+from hydra_node.compute.exact.weights import Encoding
+from hydra_node.compute.inputs import input_bytes, open_samples
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.events import Busy, Listener, Planning
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor.jobs import evaluation, training_data
+from hydra_node.roles.sponsor.jobs.inputs import JobInputs
+from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
+from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.system import filesystem
+from hydra_node.system.allocator import collecting_rarely, release_freed_memory
+
+if TYPE_CHECKING:
+    from hydra_node.models.gradient_check import GradientCheck
+
+DEFAULT_AUDIT_RATE = 0.05
+BROWSER_STEP_SECONDS = 2.0  # shorter steps are dominated by the round trip to a phone
+
+
+class JobPlan(NamedTuple):
+    """What a job trains, and what that takes. It can be priced and opened, or run on this machine.
+
+    Attributes:
+        spec: The complete spec.
+        alternative: For comparing times, the job with local steps if `spec` has none, and the reverse.
+        links: The trainers' network, for which the job was planned.
+        trainers: The addresses of the only trainers that may join. Empty for an open job.
+        check: The result of comparing the program's gradient with PyTorch's.
+        train: Number of training samples.
+        validation: Number of validation samples.
+        micro_batch: The most samples that a trainer computes at once.
+        examples: A few training samples.
+        samples_per_s: Throughput of one core of this machine.
+        worst_step_seconds: The time that this core needs for the costliest step that the program allows.
+        input_bytes: Size of the program and the dataset.
+        working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
+        has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
+    """
+
+    spec: TrainingSpec
+    alternative: TrainingSpec | None
+    links: LinkKind
+    trainers: list[str]
+    check: GradientCheck
+    train: int
+    validation: int
+    micro_batch: int
+    examples: Samples
+    samples_per_s: float
+    worst_step_seconds: float
+    input_bytes: int
+    working_bytes: int
+    has_rounded_weights: bool
+
+
+@collecting_rarely()
+def plan(
+    request: JobRequest,
+    inputs: JobInputs,
+    ipfs: IpfsClient,
+    report: Listener,
+    *,
+    publishes: bool = True,
+    default_links: LinkKind = "lan",
+    ceiling_bytes: float = math.inf,
+) -> JobPlan:
+    """Turn a request into a program, samples and a spec, and measure what training takes. Blocking.
+
+    Args:
+        request: The model, the data and the sponsor's options.
+        inputs: What the request's names stand for.
+        ipfs: Receives the program and the samples.
+        report: Receives progress, decisions and changes to the data.
+        publishes: Whether the data will leave this machine. Only then is personal data in it an error.
+        default_links: The trainers' network, unless the request states it.
+        ceiling_bytes: The most memory that the network allows a job to need.
+
+    Raises:
+        InvalidRequestError: The model, the data and the options do not fit together.
+        UnsupportedModelError: The model cannot be loaded, or would not train as it does in PyTorch.
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    from hydra_node.models import compiler, custom  # a repeated or mistaken request should not wait for torch
+
+    def note(text: str) -> None:
+        report(Planning(text))
+
+    # 1. Load the model, turn the data into its samples, and choose the batch size, steps and learning rate.
+    options = request.training
+    if isinstance(request.model, str | Path):
+        reading = options.for_reading(replace(request.columns, keep_unused=False))
+        if not publishes and reading.personal_data == "stop":
+            reading = replace(reading, personal_data="keep")
+        dataset = training_data.gather(ipfs, inputs.sources, reading, license_name=request.license_name, report=note)
+        if inputs.holdout:
+            sources = inputs.sources.values()
+            evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
+        draft = compiler.draft_model(ipfs, str(request.model), dataset, options, note)
+    else:
+        assert request.loss is not None
+        data = cast("custom.Data", request.data)
+        draft = custom.draft(
+            ipfs,
+            request.model,
+            request.loss,
+            data,
+            options,
+            padding=request.padding,
+            license_name=request.license_name,
+            note=note,
+        )
+    software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
+    provenance = {**draft.provenance, "title": request.title, "software": software}
+    local_steps = request.local_steps or (1 if options.browsers else None)
+    links = Links(request.links or default_links, local_steps, draft.max_lr, is_closed=bool(inputs.trainers))
+
+    with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
+        # 2. Trace the model into a program, compare that with PyTorch, and store it.
+        report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
+        program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
+        program_cid = ipfs.add(folder)
+        del draft  # its weights are about to be loaded again, as a trainer would load them
+        release_freed_memory()
+
+        # 3. Run the program as a trainer would, for its first gradient and its speed.
+        report(Busy("waiting for the first gradient"))
+        samples = open_samples(ipfs, program)
+        deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
+        train, validation = samples.split(program.spec)
+        model = profiler.build_model_within_memory(program, vectors=0)
+        gradient_digest = first_gradient(model, train)
+        speed = profiler.measure(model, train)
+
+        # 4. Choose the local steps and the codec for that speed, and apply the request's own spec fields.
+        chosen, alternative = links.choose(program.spec, speed, request.spec)
+        model.program = replace(program, spec=chosen)
+        if chosen.local:
+            speed = profiler.measure(model, train)  # now with the inner optimizer
+        shares = chosen.shares
+        if "shares" not in request.spec and _is_batch_size_irrelevant(model, train, speed):
+            shares = "equal"  # sizing could only give all work to the fastest trainer
+
+        # 5. Build the spec from these parts.
+        audit_rate = request.payment.audit_rate
+        parts = {
+            "program": str(program_cid),
+            "first_gradient": gradient_digest,
+            "provenance": provenance,
+            "shares": shares,
+            "audit_rate": DEFAULT_AUDIT_RATE if audit_rate is None else audit_rate,
+        }
+        spec = TrainingSpec.make(**chosen.to_dict() | parts)
+        return JobPlan(
+            spec=spec,
+            alternative=TrainingSpec.make(**alternative.to_dict() | parts) if alternative else None,
+            links=links.kind,
+            trainers=inputs.trainers,
+            check=check,
+            train=len(train),
+            validation=len(validation),
+            micro_batch=program.manifest.micro_batch,
+            examples=train.draw_first(spec, 32),
+            samples_per_s=speed,
+            worst_step_seconds=profiler.worst_step_seconds(model, train),
+            input_bytes=input_bytes(ipfs, spec),
+            working_bytes=profiler.working_bytes(model.program),
+            has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
+        )
+
+
+def _is_batch_size_irrelevant(model: FlatModel, train: SampleSource, samples_per_s: float) -> bool:
+    """Return whether a smaller local batch would hardly shorten a trainer's step."""
+    spec = model.program.spec
+    if spec.browsers:
+        return spec.global_batch / spec.min_trainers / samples_per_s < BROWSER_STEP_SECONDS
+    return spec.local is not None and profiler.is_overhead_bound(model, train)

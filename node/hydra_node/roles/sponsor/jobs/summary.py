@@ -1,0 +1,231 @@
+"""A plan in words and figures, as its sponsor sees it before anything is trained or paid."""
+
+import math
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from typing import Any
+
+from rich.filesize import decimal
+
+from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Notice, Plan, Topic
+from hydra_node.models import phones
+from hydra_node.protocol.jobs.deterrence import describe_guarantee
+from hydra_node.protocol.jobs.estimate import (
+    RELAYED_SHARE,
+    ResourceEstimate,
+    estimate,
+    relay_seconds,
+)
+from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
+from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
+from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
+from hydra_node.roles.sponsor.jobs.price import Quote, quote
+from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.system.terminal import pluralize
+
+
+def show_local(plan: JobPlan, report: Listener) -> Plan:
+    """Report and return the plan of a run on this machine."""
+    seconds = math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s)
+    lines = _describe_training(plan, "all rows stay on this machine")
+    lines["time"] = f"about {timedelta(seconds=seconds)} on one core ({plan.samples_per_s:,.1f} samples/s)"
+    return _show(plan, lines, report)
+
+
+def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
+    """Report and return the plan of a paid job whose cost is unknown. `remedy` says how to find it out."""
+
+    def needs_of(spec: TrainingSpec) -> ResourceEstimate:
+        return estimate(spec, None, plan.samples_per_s, plan.input_bytes, validators=1)
+
+    needs = needs_of(plan.spec)
+    lines = _describe_training(plan, "all rows become public")
+    lines |= _describe_swarm(plan, needs, _describe_alternative(plan, needs_of))
+    lines["cost"] = f"unknown, like any time spent waiting for audits; {remedy}"
+    return _show(plan, lines | describe_trust(plan.spec, plan.trainers), report, **needs._asdict())
+
+
+def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
+    """Report and return the plan of a paid job, with its terms."""
+    alternative = _describe_alternative(plan, lambda spec: quote(client, request, plan._replace(spec=spec)).needs)
+    lines = _describe_training(plan, "all rows become public")
+    lines |= _describe_swarm(plan, price.needs, alternative)
+    lines |= _describe_terms(plan.spec, price, client.currency)
+    return _show(
+        plan,
+        lines | describe_trust(plan.spec, plan.trainers),
+        report,
+        rate_wei=price.terms.rate_per_sample,
+        cost_wei=price.cost,
+        stake_wei=price.terms.stake,
+        fee_wei=price.offer.validator_fee,
+        audit_overhead=price.overhead,
+        window_seconds=price.offer.window,
+        duration_seconds=price.offer.duration,
+        retention_days=RETENTION_DAYS,
+        **price.needs._asdict(),
+    )
+
+
+def _show(plan: JobPlan, lines: dict[str, str], report: Listener, **figures: Any) -> Plan:
+    event = Plan(
+        "\n".join(f"{name + ':':<10}{line}" for name, line in lines.items() if line),
+        spec=plan.spec.to_dict(),
+        first_gradient=plan.spec.first_gradient,
+        gradient_check=plan.check._asdict(),
+        train_samples=plan.train,
+        validation_samples=plan.validation,
+        micro_batch=plan.micro_batch,
+        samples_per_s=plan.samples_per_s,
+        **figures,
+    )
+    report(event)
+    for warning in plan.check.warnings():
+        report(warning)
+    if plan.has_rounded_weights:
+        text = (
+            "warning: to fit the memory, the frozen weights are rounded to 8 bits, in the exported model too. That "
+            "costs a little precision; a larger --memory or a smaller --max-length may avoid it"
+        )
+        report(Notice(text, Topic.ROUNDED_WEIGHTS))
+    if not plan.spec.provenance.model and "input" in plan.examples.tensors:
+        warn_of_pixel_scale(report, plan.examples.tensors["input"])
+    return event
+
+
+def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
+    """Return the lines that hold wherever a job runs, by their labels."""
+    spec = plan.spec
+    check = plan.check
+    epochs = spec.steps * spec.global_batch / plan.train
+    lines = {
+        "title": job_title(spec),
+        "model": describe_model(spec),
+        "data": f"{plan.train:,} training and {plan.validation:,} validation samples; {publicity}",
+        "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
+        f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
+        "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
+        f"({check.samples} samples in {check.micro_batches} micro-batches)",
+    }
+    if check.frozen_batch_norms:
+        lines["frozen"] = f"the statistics of {pluralize(check.frozen_batch_norms, 'batch normalization layer')}"
+    return lines
+
+
+def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, alternative: str) -> dict[str, str]:
+    spec = plan.spec
+    memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
+    exchange = "synchronous"
+    if spec.local:
+        exchange = f"every {spec.inner_steps} steps (DiLoCo)"
+    duration = _describe_duration(plan, needs)
+    lines = {
+        "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
+        "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
+        f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "or": alternative,
+        "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
+        "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
+        "memory": f"about {decimal(memory)} per trainer",
+    }
+    all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, relayed_share=1.0)))
+    if plan.links == "home" and all_relayed:
+        lines["relay"] = (
+            f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
+            f"if no trainers can connect directly, one relay needs {all_relayed} for them"
+        )
+    if spec.browsers:
+        sample_bytes = sum(tensor.nbytes for tensor in plan.examples.tensors.values()) / len(plan.examples)
+        lines["browsers"] = phones.describe(spec, plan.micro_batch, plan.samples_per_s, sample_bytes)
+    if spec.provenance.model and spec.codec == "fp32" and needs.slow_link_seconds > 10 * needs.lan_seconds:
+        lines["hint"] = "for trainers on home links, --links home needs a fraction of this traffic and disk"
+    return lines
+
+
+def _describe_duration(plan: JobPlan, needs: ResourceEstimate) -> str:
+    if plan.links == "lan":
+        return f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
+    return f"{timedelta(seconds=needs.slow_link_seconds)} at {plan.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+
+
+def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], ResourceEstimate]) -> str:
+    """Say how long the job would take with or without local steps, and how to ask. Empty if there is no choice."""
+    other = plan.alternative
+    if other is None:
+        return ""
+    mode = f"{other.inner_steps} local steps" if other.local else "synchronous steps"
+    option = f"--local-steps {other.inner_steps}"
+    try:
+        needs = needs_of(other)
+    except HydraError as error:
+        return f"{mode} ({option}) would need other terms: {error.what}"
+    text = f"about {_describe_duration(plan, needs)} with {mode}: pass {option}"
+    if other.local and _assurance(other, plan.trainers) is Assurance.NONE:
+        text += " if you accept that a single false update can then plant a backdoor, or name each --trainer"
+    return text
+
+
+def _describe_terms(spec: TrainingSpec, price: Quote, currency: Currency) -> dict[str, str]:
+    offer = price.offer
+    return {
+        "audits": describe_guarantee(spec, price.terms.stake, currency),
+        "checking": _describe_checking(spec, price),
+        "cost": f"{currency.format(price.trainer_pay, 'up')} for trainers "
+        f"({currency.format(price.terms.rate_per_sample, 'exact')} per sample) and "
+        f"{currency.format(offer.validator_fee, 'up')} for audits; the rest is refunded. "
+        f"Opening burns another {currency.format(price.opening_fee, 'up')}",
+        "stake": f"only trainers that stake {currency.format(price.terms.stake, 'up')} can join",
+        "limits": f"training {timedelta(seconds=offer.duration)}; voting phase {timedelta(seconds=offer.window)}",
+        "result": f"validators keep the model for {RETENTION_DAYS} days after the job ends",
+    }
+
+
+def _describe_checking(spec: TrainingSpec, price: Quote) -> str:
+    """Compare the validators' expected computation with their fee."""
+    fee_share = price.offer.validator_fee / price.trainer_pay
+    text = (
+        f"{pluralize(price.validators, 'validator')} will compute about {price.overhead:.0%} as much as "
+        f"{pluralize(spec.min_trainers, 'trainer')}, for {fee_share:.0%} as much pay"
+    )
+    if fee_share >= price.overhead:
+        return text
+    if price.offer.validator_fee < price.offer.reward * MAX_FEE_PERCENT // 100:
+        advice = f"Raise --validator-fee, which may be up to {MAX_FEE_PERCENT}% of --reward"
+    elif spec.audit_rate > DEFAULT_AUDIT_RATE:
+        advice = "A lower --audit-rate makes the job cheaper to check"
+    else:
+        advice = "A job is expensive to check if its steps are few or small, or --min-trainers or --min-stake is low"
+    return f"{text}, so they may decline. {advice}"
+
+
+def _assurance(spec: TrainingSpec, trainers: Sequence[str]) -> Assurance:
+    return Assurance.of(is_fully_replayed=spec.audit_rate == 1, is_closed=bool(trainers))
+
+
+def describe_trust(spec: TrainingSpec, trainers: Sequence[str]) -> dict[str, str]:
+    """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
+    assurance = _assurance(spec, trainers)
+    lines = {"trust": PLAN_WORDING[assurance]}
+    if trainers:
+        lines["trainers"] = "only " + ", ".join(trainers)
+    if assurance is Assurance.REPLAYED:
+        return lines
+    if spec.local:
+        lines["risk"] = "with local steps, a single false update can plant a backdoor, however many trainers there are"
+    elif not spec.clip or not spec.max_grad_norm:
+        lines["risk"] = "with clip or max_grad_norm set to 0, a single false update can outweigh all others in its step"
+    elif spec.min_trainers < MIN_COMPARED:
+        lines["risk"] = (
+            f"the job can start with {pluralize(spec.min_trainers, 'trainer')}, too few to bound a false update by "
+            f"comparing it with the others; that takes --min-trainers {MIN_COMPARED}, and machines of similar speed"
+        )
+    return lines

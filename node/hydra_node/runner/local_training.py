@@ -1,0 +1,136 @@
+"""Take all steps of a trusted job in this process, to the same bits as a swarm of one trainer."""
+
+import asyncio
+import statistics
+import threading
+import time
+from concurrent.futures import CancelledError
+from datetime import timedelta
+from pathlib import Path
+
+from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
+from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import SampleSource
+from hydra_node.compute.engine import profiler
+from hydra_node.compute.engine.contribution import contribution, local_batch
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.model import Model
+from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState
+from hydra_node.compute.exact.execution import cancellation_check
+from hydra_node.compute.inputs import open_program, open_samples
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Note, Progress
+from hydra_node.ipfs.disk import atomic_write
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system import filesystem
+
+CHECKPOINT_FILE = "checkpoint.safetensors"
+CHECKPOINT_SECONDS = 60.0
+PROGRESS_SECONDS = 5.0
+_TRAINER = "local"
+
+
+def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
+    """Advance `state` by one step on the training split `samples`, and return the mean loss of the batch."""
+    spec = model.program.spec
+    shares = state.sampler_state.plan({_TRAINER: spec.global_batch})
+    ranges = shares[_TRAINER]
+    model.load(state.parameters)
+    batch = local_batch(spec, samples, Sampler(spec.seed, len(samples)), ranges)
+    computed = contribution(model, batch, state.step)
+    # The all-reduce quantizes each contribution and then their sum, even if there is only one.
+    codec = CODECS[spec.codec]
+    sent = quantize(computed.vector, codec, rounding_key(state.step, ranges))
+    result = quantize(sent, codec, rounding_key(state.step))
+    # A cancellation within the update would leave a state that belongs to no step.
+    cancelable = cancellation_check.set(lambda: None)
+    state.apply(result, state.sampler_state.after(shares, [_TRAINER], spec.global_batch))
+    cancellation_check.reset(cancelable)
+    return computed.loss
+
+
+async def train_alone(ipfs: IpfsClient, spec: TrainingSpec, folder: Path, threads: int, report: Listener) -> Cid:
+    """Train a job to its end, and return the CID of its trained parameters. The program runs without a sandbox.
+
+    Args:
+        ipfs: Holds the job's program and dataset, and receives the result.
+        spec: The job.
+        folder: Keeps a checkpoint from which another call resumes. It is saved every minute, and on cancellation.
+        threads: CPU threads that compute.
+        report: Receives the progress.
+
+    Raises:
+        InsufficientMemoryError: The model does not fit on this machine.
+    """
+    stopping = threading.Event()
+
+    def raise_if_stopping() -> None:
+        if stopping.is_set():
+            raise CancelledError
+
+    def work() -> Cid:
+        cancellation_check.set(raise_if_stopping)
+        return _train(ipfs, spec, folder / CHECKPOINT_FILE, threads, report)
+
+    working = asyncio.create_task(asyncio.to_thread(work))
+    try:
+        return await asyncio.shield(working)
+    except asyncio.CancelledError:
+        stopping.set()
+        await working  # which saves the checkpoint
+        raise
+
+
+def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, report: Listener) -> Cid:
+    program = open_program(ipfs, spec)
+    samples, _ = open_samples(ipfs, program).split(spec)
+    model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
+    state = _load(file, model)
+    if state.step:
+        report(Note(f"resuming after step {state.step * spec.inner_steps:,}"))
+
+    first_step = state.step
+    started = saved_at = reported_at = time.monotonic()
+    losses = []
+    while state.step < spec.steps:
+        try:
+            losses.append(take_step(model, samples, state))
+        except CancelledError:
+            _save(file, state)
+            raise
+        now = time.monotonic()
+        is_last = state.step == spec.steps
+        if is_last or now >= saved_at + CHECKPOINT_SECONDS:
+            _save(file, state)
+            saved_at = time.monotonic()
+        taken = state.step - first_step
+        if is_last or taken == 1 or now >= reported_at + PROGRESS_SECONDS:
+            report(_progress(spec, state.step, statistics.fmean(losses), step_seconds=(now - started) / taken))
+            reported_at = now
+            losses.clear()
+    return ipfs.add(checkpoint_buffers(program, state.parameters, state.step))
+
+
+def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float) -> Progress:
+    text = f"step {done * spec.inner_steps:,} of {spec.steps * spec.inner_steps:,}: loss {loss:.4f}"
+    if 1 < done < spec.steps:  # the first step also loads the kernels
+        text += f", about {timedelta(seconds=round((spec.steps - done) * step_seconds))} left"
+    return Progress(text, done)
+
+
+def _load(file: Path, model: Model) -> TrainState:
+    for unfinished in file.parent.glob(f".{file.name}.*"):  # of a process that was killed while it saved
+        filesystem.discard(unfinished)
+    if not file.exists():
+        return TrainState.start(model.program.spec, model)
+    try:
+        return TrainState.from_bytes(model.program, file.read_bytes(), model.threads)
+    except InvalidStateError as error:
+        raise HydraError(f"cannot resume from {file}: {error.what}", remedy="delete it to start over") from error
+
+
+def _save(file: Path, state: TrainState) -> None:
+    with atomic_write(file) as output:
+        output.writelines(state.buffers())

@@ -1,0 +1,145 @@
+"""A request can be planned and trained with an empty home, and gives the model that a paid job would."""
+
+import json
+import signal
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+import torch
+from safetensors.torch import load_model
+from torch.nn import functional
+
+from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, classify, events
+from hydra_node.chain.contracts.actions import stake
+from hydra_node.chain.enums import Role
+from hydra_node.p2p.host import Host
+from hydra_node.runner import local_training
+from tests.support.commands import PASSWORD, Command, client_of, run_in, started, until
+
+
+def write_rows(path: Path, count: int, seed: int) -> Path:
+    points = np.random.default_rng(seed).normal(size=(count, 2))
+    rows = [f"{x:.3f},{y:.3f},{'north' if y > 0 else 'south'},{'yes' if x + y > 0 else 'no'}" for x, y in points]
+    path.write_text("\n".join(["x,y,region,label", *rows]))
+    return path
+
+
+@pytest.fixture
+def table(tmp_path: Path) -> JobRequest:
+    return JobRequest(model="mlp", data=write_rows(tmp_path / "rows.csv", 300, 1), training=TrainingOptions(steps=40))
+
+
+@pytest.fixture
+def seen() -> list[events.Event]:
+    return []
+
+
+@pytest.fixture
+def newcomer(tmp_path: Path, seen: list[events.Event]) -> Client:
+    return Client(Config(home=tmp_path / "empty"), on_event=seen.append, confirm=pytest.fail)
+
+
+def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, table, seen, tmp_path, monkeypatch):
+    monkeypatch.setattr(Host, "start", lambda *_, **__: pytest.fail("a peer could serve the private rows"))
+    request = replace(table, test=write_rows(tmp_path / "test.csv", 100, 2), group_by=["region"])
+    exported = newcomer.train_locally(request, tmp_path / "out")
+    assert exported.metrics["after"]["accuracy"] >= 0.9
+    assert classify(tmp_path / "out", [{"x": 2, "y": 1, "region": "north"}]) == ["yes"]
+    card = (tmp_path / "out" / "README.md").read_text()
+    assert "own machine" in card and "south" in card and "hydra-node job" not in card and "None" not in card
+    assert [each.steps for each in seen if isinstance(each, events.Progress)][-1] == 40
+    assert not [each for each in newcomer.config.home.rglob("*") if each.is_file()]
+
+
+def test_a_local_run_trains_the_sponsors_own_module(newcomer, tmp_path):
+    inputs = np.random.default_rng(0).normal(size=(200, 3)).astype(np.float32)
+    module = torch.nn.Linear(3, 1)
+    request = JobRequest(
+        model=module,
+        data={"x": inputs, "y": inputs.sum(axis=1)},
+        loss=lambda model, batch: functional.mse_loss(model(batch["x"])[:, 0], batch["y"], reduction="none"),
+        training=TrainingOptions(steps=100, lr=0.1),
+    )
+    newcomer.train_locally(request, tmp_path / "out.safetensors")
+    load_model(module, tmp_path / "out.safetensors")
+    assert torch.allclose(module.weight, torch.ones(1, 3), atol=0.05)
+
+
+def test_a_crashed_run_resumes_only_for_the_same_request(newcomer, table, seen, tmp_path, monkeypatch):
+    whole = newcomer.train_locally(table, tmp_path / "whole")
+    take_step = local_training.take_step
+
+    def crash(model, samples, state):
+        if state.step == 7:
+            raise MemoryError
+        return take_step(model, samples, state)
+
+    with monkeypatch.context() as patch, pytest.raises(MemoryError):
+        patch.setattr(local_training, "CHECKPOINT_SECONDS", 0)
+        patch.setattr(local_training, "take_step", crash)
+        newcomer.train_locally(table, tmp_path / "resumed")
+    newcomer.train_locally(replace(table, training=replace(table.training, lr=0.001)), tmp_path / "other")
+    assert not any("resuming" in each.message for each in seen)
+    assert newcomer.train_locally(table, tmp_path / "resumed").cid == whole.cid
+    assert "resuming after step 7" in map(str, seen)
+
+
+def test_personal_data_stops_only_a_job_that_would_publish_it(newcomer, table, tmp_path):
+    file = Path(table.data)
+    file.write_text(file.read_text().replace("north", "maria.lopez@gmail.com"))
+    with pytest.raises(HydraError, match="e-mail"):
+        newcomer.plan_job(table)
+    assert "all rows stay on this machine" in str(newcomer.plan_job(table, local=True))
+
+
+def test_a_dry_run_needs_no_network(newcomer, table):
+    plan = newcomer.plan_job(table)
+    assert plan.cost_wei is None and plan.slow_link_seconds and plan.spec["steps"] == 40
+    assert "--local" in str(plan) or "train_locally" in str(plan)
+
+
+def test_a_local_run_reads_a_dataset_from_the_wallets_node(tmp_path, table):
+    client = Client(Config(home=tmp_path / "empty"))
+    from_file = client.plan_job(table, local=True)
+    from_cid = client.plan_job(replace(table, data=client.create_dataset(table.data)), local=True)
+    assert from_cid.spec["dataset"] == from_file.spec["dataset"]
+
+
+@pytest.mark.slow
+def test_the_command_resumes_after_ctrl_c(table, tmp_path):
+    home = tmp_path / "empty"
+    command = ("job", "create", "--local", "--model", "mlp", "--data", str(table.data), "--steps", "3000", "--out")
+    with started(home, *command, str(tmp_path / "resumed"), confirms=False) as run:
+        until(run.stdout, "progress")
+        run.send_signal(signal.SIGINT)
+        assert run.wait(60) == 130 and "Traceback" not in run.stderr.read()
+    resumed, whole = (
+        run_in(home, *command, str(tmp_path / name), "--json", password=None, timeout=400)
+        for name in ("resumed", "whole")
+    )
+    assert "resuming after step" in resumed.stderr and "resuming" not in whole.stderr
+    assert len({json.loads(each.stdout.splitlines()[-1])["cid"] for each in (resumed, whole)}) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: Command, newcomer, table, tmp_path):
+    for name in ("vera", "tom"):
+        assert hydra("wallet", "new", name).returncode == 0
+        assert hydra("devnet", "fund", name).returncode == 0
+    stake(client_of(home, "vera"), Role.VALIDATOR, 600 * 10**18)
+    sponsor = Client(Config(home=home, wallet="me"), password=PASSWORD)
+    with (
+        started(home, "run", "--wallet", "vera", module="hydra_validator"),
+        started(home, "stake-and-train", "--wallet", "tom", "--stake", "300", "--follow"),
+    ):
+        for name, request in (("synchronous", table), ("quantized", replace(table, links="home", local_steps=4))):
+            local = newcomer.train_locally(request, tmp_path / f"local-{name}.safetensors")
+            job = sponsor.create_job(
+                replace(request, reward=50, training=replace(table.training, min_trainers=1)), wait=True
+            )
+            paid = job.export(tmp_path / f"paid-{name}.safetensors")
+            assert Path(paid.file).read_bytes() == Path(local.file).read_bytes()
+            assert paid.cid == local.cid
