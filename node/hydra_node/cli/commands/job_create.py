@@ -28,7 +28,20 @@ from hydra_node.models.recipe import MAX_LORA_RANK, Task
 from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 
-_COMMON_OPTIONS = ("model", "data", "test", "out", "reward", "label", "epochs", "batch", "lora", "file", "dry_run")
+_COMMON_OPTIONS = (
+    "model",
+    "data",
+    "test",
+    "out",
+    "local",
+    "reward",
+    "label",
+    "epochs",
+    "batch",
+    "lora",
+    "file",
+    "dry_run",
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,6 +89,7 @@ def create(
     title: Annotated[str, typer.Option(help="Public name of the job. Default: what it trains.")] = "",
     out: Annotated[Path | None, typer.Option(help="Folder to create for the trained model.")] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
+    local: Annotated[bool, typer.Option("--local", help="Train on this machine, with no network or wallet.")] = False,
     task: Annotated[Task | None, typer.Option(help="What the model learns. Default: inferred.")] = None,
     lora: Annotated[int | None, typer.Option(help="LoRA rank; 0 trains all weights.", min=0, max=MAX_LORA_RANK)] = None,
     head_only: Annotated[bool, typer.Option("--head-only", help="Freeze everything but the model's head.")] = False,
@@ -108,10 +122,10 @@ def create(
     node: NodeOptions,
     output: InteractiveOutput,
 ) -> None:
-    """Create a training job and escrow its reward.
+    """Train a model: as a paid job, or with --local on this machine.
 
-    Infers what you leave out, and shows time and cost before it asks. The model and data become public. Repeating the
-    command resumes the job.
+    Infers what you leave out, and shows time and cost before it asks. A paid job's model and data become public.
+    Repeating the command resumes it.
 
     Example: hydra-node job create --model distilbert/distilgpt2 --data a.jsonl
     """
@@ -137,7 +151,11 @@ def create(
     )
     client = open_client(output, node)
     if dry_run:
-        client.plan_job(request)
+        client.plan_job(request, local=local)
+    elif local:
+        if out is None:
+            raise InvalidOptionError("a local run needs a place for its model", remedy="pass --out FOLDER")
+        client.train_locally(request, out)
     else:
         client.create_job(request, wait=wait, out=out)
 
@@ -148,7 +166,7 @@ def _check_options(context: typer.Context) -> None:
         if given[name] is not None:
             reject_conflicts(context, f"--{name}", other)
     if not given["wait"]:
-        reject_conflicts(context, "--no-wait", "out")
+        reject_conflicts(context, "--no-wait", "out", "local")
     if not (given["model"] and given["data"]):
         raise InvalidOptionError("missing model or data", remedy="pass --model and --data")
     if any(isinstance(value, float) and math.isnan(value) for value in given.values()):

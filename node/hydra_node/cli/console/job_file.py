@@ -27,7 +27,15 @@ SPEC_OVERRIDES = "hydra.spec_overrides"  # the key of the `[spec]` table in the 
 MAX_FILE_BYTES = 64 * 1024
 # A file may come from somebody else, so it chooses no wallet, chain, port or path to write, and cannot confirm
 # its own spending or the publication of personal data.
-_COMMAND_LINE_ONLY = ("yes", "personal_data", "out", "file", "help_all", *(field.name for field in fields(NodeOptions)))
+_COMMAND_LINE_ONLY = (
+    "yes",
+    "personal_data",
+    "out",
+    "local",
+    "file",
+    "help_all",
+    *(field.name for field in fields(NodeOptions)),
+)
 
 
 def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:

@@ -130,12 +130,14 @@ def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: 
         assert hydra("wallet", "new", name).returncode == 0
         assert hydra("devnet", "fund", name).returncode == 0
     stake(client_of(home, "vera"), Role.VALIDATOR, 600 * 10**18)
+    # Left open, the shares follow a measurement, so the two plans could differ.
+    quantized = replace(table, links="home", local_steps=4, spec={"shares": "rl"})
     sponsor = Client(Config(home=home, wallet="me"), password=PASSWORD)
     with (
         started(home, "run", "--wallet", "vera", module="hydra_validator"),
         started(home, "stake-and-train", "--wallet", "tom", "--stake", "300", "--follow"),
     ):
-        for name, request in (("synchronous", table), ("quantized", replace(table, links="home", local_steps=4))):
+        for name, request in (("synchronous", table), ("quantized", quantized)):
             local = newcomer.train_locally(request, tmp_path / f"local-{name}.safetensors")
             job = sponsor.create_job(
                 replace(request, reward=50, training=replace(table.training, min_trainers=1)), wait=True
