@@ -1,5 +1,10 @@
 """Run a validator, or check a result, from Python."""
 
+from dataclasses import dataclass
+from typing import Annotated, Any
+
+from msgspec import Meta
+
 from hydra_node.chain.enums import Role
 from hydra_node.client.client import Client
 from hydra_node.events import Listener
@@ -8,6 +13,7 @@ from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.system import extras
+from hydra_node.system.options import Options
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach
 from hydra_validator import validator
@@ -19,50 +25,64 @@ from hydra_validator.scoring import pieces
 from hydra_validator.validator import Validator
 
 
-def run(
-    client: Client,
-    *,
-    stake: Amount = "",
-    appeal_budget: Amount = "",
-    max_bond: Amount = "",
-    hourly_fee: Amount = "",
-    storage_fee: Amount = "",
-    annual_return: float = 5.0,
-    device: str = "cpu",
-    ray: str = "",
-    announce: bool = True,
-    agent_class: type[JobAgent] = JobAgent,
-) -> Operation[None]:
+@dataclass(frozen=True, kw_only=True)
+class ValidatorOptions(Options):
+    """What a validator stakes, risks and asks for its work. Amounts are tokens, such as 400 or "0.5 USDC"."""
+
+    stake: Amount = ""
+    """Top up the validator stake to this amount first."""
+    appeal_budget: Amount = ""
+    """The most to lose on appeals in 30 days. Default: half of the stake, and one appeal."""
+    max_bond: Amount = ""
+    """The most to risk on one accusation. Jobs that ask more are declined. Default: a quarter of the stake."""
+    hourly_fee: Amount = ""
+    """Lowest pay for an hour of computation. Default: 0.1 tokens."""
+    storage_fee: Amount = ""
+    """Lowest pay for storing a GB for 30 days. Default: 0.02 tokens."""
+    annual_return: Annotated[float, Meta(ge=0, le=1_000_000)] = 5.0
+    """Lowest yearly return on allocated stake, in percent."""
+    device: str = "cpu"
+    """Device for audits: "cpu", "opencl:N", or "auto" for whichever is faster."""
+    ray: str = ""
+    """Address of a Ray cluster to score on, such as "auto"."""
+    no_announce: bool = False
+    """Do not publish the node's address on chain, even if it is public or the chain is local."""
+
+
+def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any) -> Operation[None]:
     """Start a validator in the background. It scores campaigns, audits jobs and appeals false results until canceled.
 
     Args:
         client: Has the validator's wallet, and receives its events.
-        stake: Top up the validator stake to this amount first.
-        appeal_budget: The most to lose on appeals in 30 days. Default: half of the stake, and one appeal.
-        max_bond: The most to risk for one accusation. Jobs that ask more are declined. Default: a quarter of the stake.
-        hourly_fee: The lowest pay for an hour of computation. Default: 0.1 tokens.
-        storage_fee: The lowest pay for a GB and 30 days. Default: 0.02 tokens.
-        annual_return: The lowest yearly return on allocated stake, in percent.
-        device: For audits: "cpu", "opencl:N", or "auto" for whichever is faster.
-        ray: The address of a Ray cluster to score on, such as "auto".
-        announce: Whether to publish the node's address on chain, if it is public or the chain is local.
         agent_class: A subclass that replaces the validator's conduct in each job.
+        **given: Fields of `ValidatorOptions`, such as `stake=400`.
     """
+    options = ValidatorOptions(**given)
     extras.require(extras.Extra.VALIDATOR)  # not at the first job, when stake is allocated
     session = client.session
     node = Node(session)
-    device = _checked(device)
+    if session.config.announce:
+        options.reject_changed("--announce", "no_announce")
+    device = _checked(options.device)
+    ray = options.ray
     chain = session.connect(signing=True, daemon=True)
 
     def wei(amount: Amount) -> int | None:
         return None if amount == "" else chain.currency.parse(str(amount))
 
-    policy = Policy(chain.currency, wei(hourly_fee), annual_return, wei(appeal_budget), wei(storage_fee), wei(max_bond))
+    policy = Policy(
+        chain.currency,
+        wei(options.hourly_fee),
+        options.annual_return,
+        wei(options.appeal_budget),
+        wei(options.storage_fee),
+        wei(options.max_bond),
+    )
     if ray:
         pieces.connect(ray)
     if shortfall := confinement.shortfall(Reach.CLUSTER if ray else Reach.of(device)):
         session.note(f"warning: {shortfall}")
-    total = confirm_stake(session, chain, Role.VALIDATOR, stake)
+    total = confirm_stake(session, chain, Role.VALIDATOR, options.stake)
 
     async def work(report: Listener) -> None:
         # Trainers do not relay, so those behind NAT depend on validators.
@@ -70,7 +90,7 @@ def run(
             text = f"validator {chain.address} at {host.address}"
             report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
             services = Services.create(host, chain, report, device, ray)
-            is_automatic = announce and not session.config.announce
+            is_automatic = not (options.no_announce or session.config.announce)
             await Validator(services, node.secrets(), total, policy, agent_class, is_automatic).run()
 
     return session.start(work, daemon=chain)

@@ -13,13 +13,15 @@ from hydra_node.cli.console.client_options import (
     WorkerNodeOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import FORMATS, SchemaOptions
+from hydra_node.cli.console.data_options import FORMATS
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import (
     reject_conflicts,
     reject_without,
 )
 from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.cli.console.scoring import ScoringOptions, show_coverage
+from hydra_node.cli.console.scoring import show_coverage
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
@@ -34,10 +36,10 @@ from hydra_node.roles.sponsor.campaigns.reference import (
     note_unchecked,
     note_wants,
 )
+from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.session.node import Node
 from hydra_validator import api
-
-DeviceOption = Annotated[str, typer.Option("--device", help="Device for audits: cpu, opencl:N or auto.")]
+from hydra_validator.api import ValidatorOptions
 
 app = entry.program()
 
@@ -48,43 +50,12 @@ def top(*, version: entry.VersionOption = False) -> None:
 
 
 @app.command()
-def run(
-    *,
-    stake: Annotated[str, typer.Option(help="Top up the validator stake to this amount first.")] = "",
-    appeal_budget: Annotated[
-        str, typer.Option(help="Most to lose on appeals in 30 days. Default: half the stake and one appeal.")
-    ] = "",
-    max_bond: Annotated[
-        str, typer.Option(help="Most to risk on one accusation. Default: a quarter of the stake.")
-    ] = "",
-    hourly_fee: Annotated[str, typer.Option(help="Lowest pay per hour of computation. Default: 0.1 tokens.")] = "",
-    storage_fee: Annotated[str, typer.Option(help="Lowest pay per GB and 30 days. Default: 0.02 tokens.")] = "",
-    annual_return: Annotated[float, typer.Option(min=0, max=1e6, help="Lowest yearly return on stake, in %.")] = 5.0,
-    ray: Annotated[str, typer.Option(metavar="ADDRESS", help='Score on this Ray cluster, such as "auto".')] = "",
-    device: DeviceOption = "cpu",
-    no_announce: Annotated[bool, typer.Option("--no-announce", help="Do not publish an address on chain.")] = False,
-    node: WorkerNodeOptions,
-    output: InteractiveOutput,
-) -> None:
+def run(options: ValidatorOptions, node: WorkerNodeOptions, output: InteractiveOutput) -> None:
     """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
     Example: hydra-validator run --wallet me --stake 400
     """
-    if node.announce and no_announce:
-        raise typer.BadParameter("pass either --announce or --no-announce")
-    validating = api.run(
-        open_client(output, node),
-        stake=stake,
-        appeal_budget=appeal_budget,
-        max_bond=max_bond,
-        hourly_fee=hourly_fee,
-        storage_fee=storage_fee,
-        annual_return=annual_return,
-        device=device,
-        ray=ray,
-        announce=not no_announce,
-    )
-    validating.wait()
+    api.run(open_client(output, node), **vars(options)).wait()
 
 
 @app.command()
@@ -97,7 +68,7 @@ def score(
     scoring: ScoringOptions,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
-    columns: SchemaOptions,
+    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=("scale", "skip_unlabeled", "personal_data"))],
     signer: SignerOptions,
     swarm: SwarmOptions,
     output: Output,
@@ -112,18 +83,18 @@ def score(
         reject_conflicts(context, "--campaign", "label_kind")
     from hydra_validator.campaign.local import LocalCampaign
 
-    options = columns.read_options(drop=())  # --drop applies to the reference only
+    options = replace(columns, drop=())  # --drop applies to the reference only
     standing = Standing.INVITED if invited else Standing.STRANGER
     session = open_client(output, signer, swarm).session
     if reference and not campaign:
         source = names.resolve(session, reference)
-        with datasets.scan(session, source, columns.read_options(), publishes=False) as table:
-            dry_run = LocalCampaign.from_table(table, new_classes=scoring.new_class or (), wants=scoring.want or ())
-        dry_run = replace(dry_run, wants=parse_wants(scoring.want or (), dry_run.schema))
+        with datasets.scan(session, source, columns, publishes=False) as table:
+            dry_run = LocalCampaign.from_table(table, new_classes=scoring.new_classes, wants=scoring.wants)
+        dry_run = replace(dry_run, wants=parse_wants(scoring.wants, dry_run.schema))
         note_duplicates(output.note, dry_run.reference)
         note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
         lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
-        declared = names.declared_languages(session, reference, dry_run.schema, scoring.language or ())
+        declared = names.declared_languages(session, reference, dry_run.schema, scoring.languages)
         languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, declared).languages
         located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note, languages)
         dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.schema))
@@ -147,7 +118,7 @@ def score(
         output.details("submission", result)
         if show_items:
             output.table("rejected", ("item", "reason"), rejected, "no item was rejected")
-    if dry_run.wants or scoring.new_class:
+    if dry_run.wants or scoring.new_classes:
         show_coverage(output, coverage)
 
 
@@ -158,7 +129,7 @@ def verify(
     job: Annotated[int, typer.Argument(min=1, help="Campaign or job ID.")],
     appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
     force: Annotated[bool, typer.Option("--force", help="With --appeal: appeal without checking first.")] = False,
-    device: DeviceOption = "cpu",
+    options: Annotated[ValidatorOptions, FlagsOf(ValidatorOptions, only=["device"])],
     signer: SignerOptions,
     swarm: SwarmOptions,
     output: InteractiveOutput,
@@ -177,7 +148,7 @@ def verify(
         if force:
             appeal_round(client.session, job, latest)
             return
-    checked = api.verify(client, job, device=device)
+    checked = api.verify(client, job, device=options.device)
     if appeal and checked.warrants_appeal:
         appeal_round(client.session, job, checked.round or latest)
     if not checked.holds:

@@ -2,7 +2,6 @@
 
 import ast
 import importlib
-import re
 from collections import UserDict
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ from typer.core import TyperGroup
 
 from hydra_node.cli.console import entry
 from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.help import first_sentence
 from hydra_node.system.allocator import without_garbage_collection
 
 _COMMANDS = {
@@ -108,9 +108,8 @@ class _LazyCommands(UserDict[str, Any]):
         module_name, function = _COMMANDS[full_name].split(".")
         with without_garbage_collection():  # which would only slow the import down
             module = importlib.import_module(f"hydra_node.cli.commands.{module_name}")
-        settings = getattr(module, "TYPER_SETTINGS", {}).get(function, {})
         single = Commands(add_completion=False, rich_markup_mode=None)
-        single.command(name, **settings)(getattr(module, function))
+        single.command(name)(getattr(module, function))
         return typer.main.get_command(single)
 
 
@@ -121,7 +120,7 @@ def _summary(full_name: str) -> str:
     module, function = _COMMANDS[full_name].split(".")
     source = (Path(__file__).with_name("commands") / f"{module}.py").read_bytes()
     functions = {each.name: each for each in ast.parse(source).body if isinstance(each, ast.FunctionDef)}
-    return re.split(r"(?<=\.)\s", ast.get_docstring(functions[function]) or "")[0]
+    return first_sentence(ast.get_docstring(functions[function]) or "")
 
 
 class _LazyGroup(TyperGroup):

@@ -19,12 +19,12 @@ from hydra_node.events import Deployed, Listener, ModelExported, NetworkJoined, 
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
 from hydra_node.roles.participant.listing import Summary
-from hydra_node.session.arguments import require_type
 from hydra_node.session.config import Config
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.session.session import Session
 from hydra_node.system import extras
+from hydra_node.system.options import require_type
 
 if TYPE_CHECKING:
     from hydra_node.client.campaigns import Campaign

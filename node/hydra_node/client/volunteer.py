@@ -18,10 +18,10 @@ from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
-from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
+from hydra_node.system.options import require_type
 from hydra_node.system.terminal import shell_command
 
 MAX_PAUSE_HOURS = 24 * 365

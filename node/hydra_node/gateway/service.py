@@ -5,8 +5,10 @@ import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Annotated
 
 from aiohttp.web import AbstractRouteDef
+from msgspec import Meta
 
 from hydra_node.chain.amounts import ETHER, Currency
 from hydra_node.chain.enums import Kind, Role
@@ -32,58 +34,58 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
+from hydra_node.system.options import Flag, Options
 
 MIN_PAYOUT = "0.001"
 
 
 @dataclass(frozen=True, kw_only=True)
-class GatewayOptions:
-    """Where a gateway serves, and what it may spend on its visitors.
-
-    Attributes:
-        web: HOST:PORT of the page; "0.0.0.0:8480" for other devices.
-        public_url: The URL that browsers use, if it has a DNS name or a proxy.
-        public_rpc: A JSON-RPC URL that anyone may see, with which visitors' wallets add the chain.
-        behind_proxy: Whether to trust a proxy's X-Forwarded-For.
-        certificate: A PEM certificate chain, to serve HTTPS, with its private `key`.
-        relay_budget: The limit on a day's fees plus open bonds, in tokens.
-        gas_budget: The limit on a day's gas, in ether.
-        disk_budget: The limit on the stored submissions, in MiB.
-        campaigns: Pay only for these. Default: all.
-        stake: Stake this much in total, and train jobs with the browsers' help.
-        job: Train only this job.
-        commission: The percentage of the browsers' pay to keep.
-        check_rate: The lowest fraction of their results to recompute.
-        newcomer_share: The fraction of its own work that the gateway may pay browsers without a full bond to repeat.
-        min_payout: The smallest pay to transfer. Default: 0.001 tokens.
-    """
+class GatewayOptions(Options):
+    """Where a gateway serves, and what it may spend on its visitors."""
 
     web: str = "127.0.0.1:8480"
+    """HOST:PORT of the page; 0.0.0.0:8480 for other devices."""
     public_url: str = ""
-    public_rpc: str = ""
+    """URL that browsers use, if the gateway has a DNS name or a proxy."""
     behind_proxy: bool = False
+    """Trust a proxy's X-Forwarded-For header."""
     certificate: Path | None = None
+    """PEM certificate chain, to serve HTTPS."""
     key: Path | None = None
-    relay_budget: Amount = 500
-    gas_budget: float = 0.1
-    disk_budget: int = 2048
-    campaigns: Sequence[int] = ()
+    """PEM private key of the certificate."""
+    relay_budget: Amount = "500"
+    """Limit on a day's fees plus open bonds, in tokens."""
+    gas_budget: Annotated[float, Meta(ge=0, le=1_000_000)] = 0.1
+    """Limit on a day's gas, in ether."""
+    disk_budget: Annotated[int, Meta(ge=0)] = 2048
+    """Limit on the stored submissions, in MiB."""
+    campaigns: Annotated[Sequence[int], Meta(ge=1), Flag("--campaign")] = ()
+    """Pay only for these campaigns. Default: all."""
     stake: Amount = ""
-    job: int | None = None
-    commission: float = 10.0
-    check_rate: float = 0.05
-    newcomer_share: float = 0.2
+    """Stake this much in total, and train jobs with the browsers' help."""
+    job: Annotated[int | None, Meta(ge=1)] = None
+    """Train only this job."""
+    commission: Annotated[float, Meta(ge=0, le=100)] = 10.0
+    """Percentage of the browsers' pay to keep."""
+    check_rate: Annotated[float, Meta(ge=0, le=1)] = 0.05
+    """Lowest fraction of the browsers' results to recompute."""
+    newcomer_share: Annotated[float, Meta(ge=0, le=1)] = 0.2
+    """Fraction of its own work that the gateway may pay browsers without a full bond to repeat."""
     min_payout: Amount = ""
+    """Smallest pay to transfer. Default: 0.001 tokens."""
+    public_rpc: str = ""
+    """JSON-RPC URL that anyone may see, with which visitors' wallets add the chain."""
 
-    def __post_init__(self) -> None:
+    def _validate(self) -> None:
         if self.public_url and not self.public_url.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
         if self.public_rpc and not self.public_rpc.startswith(("http://", "https://")):
             raise InvalidOptionError("invalid --public-rpc", expected="a URL such as https://rpc.example.org")
         if ":" not in self.web:
             raise InvalidOptionError("invalid --web", expected="HOST:PORT, such as 0.0.0.0:8480")
-        if not (0 <= self.commission <= 100 and 0 <= self.check_rate <= 1 and 0 <= self.newcomer_share <= 1):
-            raise InvalidOptionError("invalid terms", expected="a commission up to 100, and fractions up to 1")
+        if not (self.stake or self.job):
+            for flag in self.changed_flags("commission", "check_rate", "newcomer_share"):
+                raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
 
 def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:

@@ -1,16 +1,17 @@
 """What a sponsor may choose about a job, and the defaults for the rest."""
 
-import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from numbers import Real
-from typing import Any
+from typing import Annotated, Any
+
+from msgspec import Meta
 
 from hydra_node.datasets.columns import Column, LabelKind, with_role
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
-from hydra_node.models.recipe import Task
+from hydra_node.models.recipe import MAX_LORA_RANK, Task
+from hydra_node.system.options import COMMON, Options
 
 DEFAULT_MEMORY = 8.0  # GB, as in most laptops
 DEFAULT_TRAINERS = 2
@@ -27,70 +28,52 @@ class InvalidRequestError(HydraError):
     """The model, the data and the options do not fit together."""
 
 
-@dataclass(frozen=True, slots=True)
-class TrainingOptions:
-    """How a job trains. None selects a default that suits the model and the data.
-
-    Attributes:
-        task: What a pretrained model learns, such as "causal-lm". Default: inferred from the data.
-        lora: The rank of LoRA adapters; 0 trains all weights.
-        head_only: Whether to freeze everything but the model's head.
-        epochs: Passes over the data.
-        steps: Optimizer steps, instead of `epochs`.
-        batch: Samples in each optimizer step, over all trainers.
-        micro_batch: The most samples that a trainer computes at once.
-        lr: The peak learning rate of AdamW.
-        max_length: The most tokens in a sample.
-        memory: The memory of the smallest machine that should fit the job, in GB.
-        image_size: The side of an image, in pixels.
-        validation_split: The fraction of the data to hold out. Default: a tenth, up to a limit.
-        min_trainers: Trainers that are required to start.
-        seed: That of the sample order, dropout and the validation split.
-        browsers: Whether to plan for the phones behind a gateway, which need larger steps and less memory.
-    """
+@dataclass(frozen=True, kw_only=True)
+class TrainingOptions(Options):
+    """How a job trains. None selects a default that suits the model and the data."""
 
     task: Task | None = None
-    lora: int | None = None
+    """What a pretrained model learns. Default: inferred from the data."""
+    epochs: Annotated[float | None, Meta(gt=0, le=100_000), COMMON] = None
+    """Passes over the data."""
+    steps: Annotated[int | None, Meta(ge=1)] = None
+    """Optimizer steps, instead of `epochs`."""
+    batch: Annotated[int | None, Meta(ge=1), COMMON] = None
+    """Samples in each optimizer step, over all trainers."""
+    micro_batch: Annotated[int | None, Meta(ge=1, le=1024)] = None
+    """The most samples that a trainer computes at once."""
+    lr: Annotated[float | None, Meta(ge=1e-12, le=10)] = None
+    """Peak learning rate."""
+    lora: Annotated[int | None, Meta(ge=0, le=MAX_LORA_RANK), COMMON] = None
+    """Rank of the LoRA adapters; 0 trains all weights."""
     head_only: bool = False
-    epochs: float | None = None
-    steps: int | None = None
-    batch: int | None = None
-    micro_batch: int | None = None
-    lr: float | None = None
-    max_length: int | None = None
-    memory: float = DEFAULT_MEMORY
-    image_size: int | None = None
-    validation_split: float | None = None
-    min_trainers: int = DEFAULT_TRAINERS
-    seed: int = 1
+    """Freeze everything but the model's head."""
+    max_length: Annotated[int | None, Meta(ge=4)] = None
+    """Maximum tokens per sample."""
+    memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY
+    """Memory of the smallest machine that should fit the job, in GB."""
+    image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None
+    """Side of an image, in pixels."""
+    validation_split: Annotated[float | None, Meta(ge=0, le=0.9)] = None
+    """Fraction of the data to hold out. Default: a tenth, up to a limit."""
+    min_trainers: Annotated[int, Meta(ge=1, le=64)] = DEFAULT_TRAINERS
+    """Number of trainers that the job needs to start."""
+    seed: Annotated[int, Meta(ge=0, le=2**32)] = 1
+    """Random seed for shuffling, dropout and the validation split."""
     browsers: bool = False
+    """Plan for the phones behind a gateway, which need larger steps and less memory."""
 
-    def __post_init__(self) -> None:
-        for name in ("epochs", "steps", "batch", "micro_batch", "lr", "memory", "min_trainers"):
-            value = getattr(self, name)
-            if value is not None and not (isinstance(value, Real) and 0 < float(value) < math.inf):
-                raise InvalidRequestError(f"{name} is {value!r}", expected="a positive number")
-        for name in ("lora", "steps", "batch", "micro_batch", "max_length", "image_size", "min_trainers", "seed"):
-            value = getattr(self, name)
-            if value is not None and (not isinstance(value, int) or value < 0):
-                raise InvalidRequestError(f"{name} is {value!r}", expected="an int that is not negative")
-        if self.task is not None:
-            tasks = {each.value: each for each in Task}
-            if self.task not in tasks:
-                raise InvalidRequestError(f"task is {self.task!r}", expected=f"one of {', '.join(Task)}")
-            object.__setattr__(self, "task", tasks[self.task])
-        if self.head_only and self.lora is not None:
-            raise InvalidRequestError("both lora and head_only are given", remedy="remove one of them")
-        if not 0 <= (self.validation_split or 0) < 1:
-            raise InvalidRequestError(f"validation_split is {self.validation_split}", expected="a fraction below 1")
-        if self.steps and self.epochs:
-            raise InvalidRequestError("both steps and epochs are given", remedy="remove one of them")
+    def _validate(self) -> None:
+        if self.lora is not None:
+            self.reject_changed("--lora", "head_only")
+        if self.steps:
+            self.reject_changed("--steps", "epochs")
 
     def reject_overridden(self, overrides: Mapping[str, Any]) -> None:
         """Raise InvalidRequestError if spec fields that the sponsor sets directly would undo one of these options."""
         optimizer = overrides.get("optimizer")
         if self.lr and isinstance(optimizer, Mapping) and optimizer.get("lr", self.lr) != self.lr:
-            raise InvalidRequestError("both lr and the spec's optimizer.lr are given", remedy="remove one of them")
+            raise InvalidRequestError("both --lr and the spec's optimizer.lr are given", remedy="remove one of them")
 
     def for_reading(self, given: ReadOptions) -> ReadOptions:
         """Return how to read the job's data: a task that the sponsor names settles what kind of label it has."""

@@ -83,6 +83,11 @@ class Options:
         options = options_of(type(self))
         return [options[name].flag for name in names or options if getattr(self, name) != options[name].default]
 
+    def reject_changed(self, reason: str, *names: str) -> None:
+        """Raise InvalidOptionError for any of the `changed_flags`, which cannot be used with the `reason`."""
+        for flag in self.changed_flags(*names):
+            raise InvalidOptionError(f"{flag} cannot be used with {reason}", remedy=f"remove {flag}")
+
 
 @dataclass(frozen=True)
 class Option:
@@ -143,10 +148,12 @@ class Option:
         """The choices or the bounds in words, such as "at least 4". Empty if there are none."""
         if self.choices:
             return f"one of {', '.join(self.choices)}"
-        return " and ".join(f"{_BOUNDS[relation]} {bound:,}" for relation, bound in self.bounds.items())
+        return " and ".join(f"{_BOUNDS[relation]} {bound:,.12g}" for relation, bound in self.bounds.items())
 
     def parse(self, text: str) -> Any:
         """Return the value of a flag or a setting that is given as text. Raises InvalidOptionError."""
+        if not text and (self.kind is Path or isinstance(self.kind, ForwardRef)):
+            raise self._invalid(text, "a name")  # or a script's unset variable would stand for the current folder
         value: object = text
         try:
             if self.kind is bool:
@@ -185,13 +192,17 @@ class Option:
             value = value.item()
         require_type(self.flag, value, self.kind)
         if self.kind in (int, float):
-            if not -math.inf < value < math.inf:
-                raise self._invalid(value, "a finite number")
-            if not all(getattr(operator, relation)(value, bound) for relation, bound in self.bounds.items()):
-                raise self._invalid(value, self.allowed)
-        if self.is_amount:
-            return str(value)
-        return self.kind(value) if self.kind in (int, float, Path) else value
+            return self._within_bounds(self.kind(value))
+        if self.kind is Path:
+            return Path(value)
+        return str(value) if self.is_amount else value
+
+    def _within_bounds(self, number: float) -> float:
+        if not -math.inf < number < math.inf:
+            raise self._invalid(number, "a finite number")
+        if not all(getattr(operator, relation)(number, bound) for relation, bound in self.bounds.items()):
+            raise self._invalid(number, self.allowed)
+        return number
 
     def _invalid(self, value: object, expected: str) -> InvalidOptionError:
         shown = value[:80] if isinstance(value, str) else value

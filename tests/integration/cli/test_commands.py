@@ -327,7 +327,6 @@ BAD_CAMPAIGNS = {
     "NaN scale": ["--scale", "nan"],
     "more items than a submission holds": ["--max-items", "1000000000"],
     "no title": ["--title", ""],
-    "fewer classes than the file has": ["--classes", "2"],
 }
 
 

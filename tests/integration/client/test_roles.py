@@ -183,7 +183,7 @@ def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
     monkeypatch.setattr(rendezvous, "discover_peers", observe)
     Client(Config(home=homes[0])).devnet.up(port=0)
     tom, vera = (funded(homes[0], name) for name in ("tom", "vera"))
-    with hydra_validator.run(vera, stake=900, announce=False) as validating, tom.train(stake=100) as training:
+    with hydra_validator.run(vera, stake=900, no_announce=True) as validating, tom.train(stake=100) as training:
         validator = node_of(validating, ValidatorStarted)
         trainer = node_of(training, events.TrainerStarted)
         assert validator.relay.enabled and not validator.stranger_uploads.limited

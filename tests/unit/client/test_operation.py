@@ -116,12 +116,12 @@ def test_an_event_prints_safely_and_has_one_json_form() -> None:
         ({"trainers": ["0x12"]}, "not a valid address"),
         ({"trainers": ["0x" + "a" * 40, "0x" + "A" * 40]}, "names 1 trainer, so it could never start"),
         ({"trainers": [f"0x{number:040x}" for number in range(257)]}, "at most 256"),
-        ({"links": "LAN"}, "invalid links"),
+        ({"links": "LAN"}, "`links` is 'LAN'"),
         ({"loss": print}, "need your own module"),
         ({"data": {"x": [1]}}, "need your own module"),
         ({"model": object()}, "needs a loss"),
-        ({"model": object(), "loss": print, "data": {}, "training": TrainingOptions(lora=4)}, "lora has no effect"),
-        ({"model": object(), "loss": print, "data": {}, "columns": ReadOptions(label="y")}, "--label cannot"),
+        ({"model": object(), "loss": print, "data": {}, "training": TrainingOptions(lora=4)}, "`lora` cannot"),
+        ({"model": object(), "loss": print, "data": {}, "columns": ReadOptions(label="y")}, "`label` cannot"),
     ],
 )
 def test_a_request_whose_parts_do_not_fit_is_refused(tmp_path, fields: dict[str, object], reason: str) -> None:

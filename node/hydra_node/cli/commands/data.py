@@ -16,9 +16,15 @@ from hydra_node.cli.console.client_options import (
     StoreOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import FORMATS, ColumnOptions, LicenseOption, PersonalDataOption
+from hydra_node.cli.console.data_options import (
+    COLUMN_MAPPING,
+    FORMATS,
+    LicenseOption,
+)
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.output import InteractiveOutput, Output
 from hydra_node.client.campaigns import Campaign
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.roles.contributor.status import SubmissionStatus
 from hydra_node.session.node import Node
@@ -30,8 +36,7 @@ def submit(
     campaign: Annotated[int, typer.Option(min=1, help="Campaign ID.")],
     file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
-    columns: ColumnOptions,
-    personal_data: PersonalDataOption = "stop",
+    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=(*COLUMN_MAPPING, "personal_data"))],
     license_name: LicenseOption = "CC0-1.0",
     invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
@@ -47,8 +52,7 @@ def submit(
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
-    reading = columns.read_options(personal_data=personal_data)
-    submission = chosen.submit(file, columns=reading, license_name=license_name, invitation=link, wait=wait)
+    submission = chosen.submit(file, columns=columns, license_name=license_name, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

@@ -6,8 +6,9 @@ from typing import Annotated
 import typer
 
 from hydra_node.cli.console.client_options import FetchOptions, open_client
-from hydra_node.cli.console.data_options import FORMATS, ClassesOption, ImportOptions, LicenseOption
+from hydra_node.cli.console.data_options import FORMATS, LicenseOption
 from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.datasets.readers import ReadOptions
 
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, or campaign:N.")]
 
@@ -15,8 +16,7 @@ DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, or campaign:N
 def create(
     source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}; a CID; or campaign:N.")],
     *,
-    columns: ImportOptions,
-    classes: ClassesOption = None,
+    columns: ReadOptions,
     license_name: LicenseOption = "none",
     node: FetchOptions,
     output: Output,
@@ -28,9 +28,7 @@ def create(
 
     Example: hydra-node dataset create reviews.csv --label stars
     """
-    open_client(output, node).create_dataset(
-        source, columns=columns.read_options(classes=classes), license_name=license_name
-    )
+    open_client(output, node).create_dataset(source, columns=columns, license_name=license_name)
 
 
 def pull(

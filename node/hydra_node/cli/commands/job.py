@@ -1,7 +1,6 @@
 """`hydra-node job`: manage training jobs. `wait`, `cancel` and `show` also take the number of a campaign."""
 
 import re
-from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,11 +17,8 @@ from hydra_node.cli.console.client_options import (
     SwarmOptions,
     open_client,
 )
-from hydra_node.cli.console.data_options import (
-    ColumnOptions,
-    GroupByOption,
-    TestOption,
-)
+from hydra_node.cli.console.data_options import COLUMN_MAPPING, GroupByOption, TestOption
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import (
     NumberArgument,
     reject_conflicts,
@@ -33,6 +29,7 @@ from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
 from hydra_node.client.jobs import Job, JobStatus
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
+from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
@@ -178,7 +175,7 @@ def evaluate(
     group_by: GroupByOption = [],
     validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
-    columns: ColumnOptions,
+    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
     node: FetchOptions,
     output: Output,
 ) -> None:
@@ -191,12 +188,12 @@ def evaluate(
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect
     """
     if validation:
-        reject_conflicts(context, "--validation", "test", "group_by", *asdict(columns))
+        reject_conflicts(context, "--validation", "test", "group_by", *COLUMN_MAPPING)
         client = open_client(output, node)
         for number in jobs:
             client.job(number).measure()
         return
-    open_client(output, node).evaluate(*jobs, test=test or None, group_by=group_by, columns=columns.read_options())
+    open_client(output, node).evaluate(*jobs, test=test or None, group_by=group_by, columns=columns)
 
 
 def verify(

@@ -9,10 +9,11 @@ from typing import Annotated, Any
 
 import typer
 
+from hydra_node.cli.console.help import RARE
 from hydra_node.errors import InvalidOptionError
 from hydra_node.system.options import Option, flattened, options_of, python_names
 
-_METAVARS = {int: "N", float: "NUMBER", Path: "PATH", str | int: "AMOUNT"}
+_METAVARS = {int: "<int>", float: "<float>", Path: "<path>", str | int: "<amount>"}
 
 
 @dataclass(frozen=True)
@@ -32,10 +33,11 @@ class FlagsOf:
         offered = [each for each in flattened(self.owner) if each.style.offered and each.name not in self.without]
         return [each for each in offered if each.name in self.only or not self.only]
 
-    def parameters(self) -> list[inspect.Parameter]:
+    def parameters(self, heading: str = RARE) -> list[inspect.Parameter]:
         """Return a parameter for each flag. Typer only collects text, so that a field checks every caller alike."""
         flags = {f"`{name}`": flag for flag, name in python_names(self.owner).items()}
-        return [_parameter(option, flags) for option in self.options()]
+        required_first = sorted(self.options(), key=lambda option: option.default is not MISSING)
+        return [_parameter(option, flags, heading) for option in required_first]
 
     def given(self, values: Mapping[str, Any]) -> dict[str, Any]:
         """Parse what Typer has collected, and leave out the flags that were not given. Raises InvalidOptionError."""
@@ -61,7 +63,7 @@ def build(owner: type, given: Mapping[str, Any]) -> Any:
     return owner(**sections, **{each.name: given[each.name] for each in options if each.name in given})
 
 
-def _parameter(option: Option, flags: Mapping[str, str]) -> inspect.Parameter:
+def _parameter(option: Option, flags: Mapping[str, str], heading: str) -> inspect.Parameter:
     sentences = [re.sub(r"`\w+`", lambda name: flags.get(name[0], name[0]), option.help)]
     if option.allowed:
         sentences.append(f"{option.allowed.capitalize()}.")
@@ -80,8 +82,9 @@ def _parameter(option: Option, flags: Mapping[str, str]) -> inspect.Parameter:
     declaration = typer.Option(
         option.style.name or option.flag,
         help=" ".join(sentences),
-        metavar=None if option.kind is bool else _METAVARS.get(option.kind, "TEXT"),
+        metavar=None if option.kind is bool else _METAVARS.get(option.kind, "<str>"),
         show_default=False,
+        rich_help_panel=None if option.style.common else heading,
     )
     annotation = Annotated[collected, declaration]
     return inspect.Parameter(option.name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)

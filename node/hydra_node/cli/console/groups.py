@@ -17,9 +17,10 @@ from concurrent.futures import CancelledError
 from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
 
 import typer
-from typer.core import TyperCommand, TyperOption
+from typer.core import TyperOption
 
 from hydra_node.cli.console.flags import FlagsOf, build
+from hydra_node.cli.console.help import BriefHelpCommand, HelpAllOption
 from hydra_node.cli.console.output import stop_spinner
 from hydra_node.errors import HydraError
 from hydra_node.system.options import Options
@@ -28,7 +29,7 @@ INTERRUPTED = 130
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-class StrictCommand(TyperCommand):
+class StrictCommand(BriefHelpCommand):
     """Refuses an option that is given twice with different values, of which typer would silently keep the last."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
@@ -53,10 +54,22 @@ class StrictCommand(TyperCommand):
         except (KeyboardInterrupt, CancelledError):
             raise SystemExit(INTERRUPTED) from None
         except HydraError as error:
-            error.respell({})
+            _spell_as_given(error, ctx)
             raise
         finally:
             stop_spinner()
+
+
+def _spell_as_given(error: HydraError, context: Any) -> None:
+    """Make an error name flags, except for the options that came from the command's `--file`."""
+    error.respell({})
+    with_flags = str(error)
+    from_file = [
+        each.opts[0] for each in context.command.params if context.get_parameter_source(each.name).name == "DEFAULT_MAP"
+    ]
+    error.respell({flag: flag.removeprefix("--") for flag in from_file})
+    if str(error) != with_flags:
+        error.what = f"{context.params['file']}: {error.what}"
 
 
 class Commands(typer.Typer):
@@ -94,7 +107,9 @@ def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a function that takes the options of each group in place of the group, and calls `function`."""
     hints = get_type_hints(function, include_extras=True)
     group_options: dict[str, dict[str, inspect.Parameter]] = {}
-    parameters: list[inspect.Parameter] = []
+    parameters: list[inspect.Parameter] = [
+        inspect.Parameter("help_all", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=HelpAllOption)
+    ]
     for name, parameter in inspect.signature(function).parameters.items():
         if flags := _flags_of(hints[name]):
             parameters.extend(flags.parameters())
@@ -106,6 +121,7 @@ def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(function)
     def expanded(**values: Any) -> Any:
+        del values["help_all"]
         groups = {}
         for name, hint in hints.items():
             if flags := _flags_of(hint):

@@ -1,4 +1,4 @@
-"""Job files: the options of `job create`, written down in TOML.
+"""Job files: the fields of a `JobRequest`, written down in TOML.
 
     model = "distilbert/distilgpt2"
     max-length = 128
@@ -12,38 +12,30 @@ The `[spec]` table replaces planned fields of the training spec.
 
 import difflib
 import tomllib
-from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
 import typer
 from typer.core import TyperOption
 
-from hydra_node.cli.console.client_options import NodeOptions
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.system import terminal
 
 SPEC_OVERRIDES = "hydra.spec_overrides"  # the key of the `[spec]` table in the context's `meta`
 MAX_FILE_BYTES = 64 * 1024
-# A file may come from somebody else, so it chooses no wallet, chain, port or path to write, and cannot confirm
-# its own spending or the publication of personal data.
-_COMMAND_LINE_ONLY = (
-    "yes",
-    "personal_data",
-    "out",
-    "local",
-    "file",
-    "help_all",
-    *(field.name for field in fields(NodeOptions)),
-)
 
 
-def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:
+def apply(context: typer.Context, path: Path | None) -> Path | None:
     """Make a file's values the command's defaults, as an eager option's callback. Raises HydraError."""
     if path is None or context.resilient_parsing:
         return path
     values, context.meta[SPEC_OVERRIDES] = _read(path)
     known = {each.opts[0].removeprefix("--"): each for each in context.command.params if isinstance(each, TyperOption)}
+    # A file may come from somebody else. It only describes the job, so it chooses no wallet, chain or path to write,
+    # and cannot confirm its own spending.
+    allowed = {each.name for each in FlagsOf(JobRequest).options() if each.style.in_file}
     context.default_map = {}
     for key, value in values.items():
         if key not in known:
@@ -54,7 +46,7 @@ def apply_job_file(context: typer.Context, path: Path | None) -> Path | None:
                 remedy="see: hydra-node job create --help-all",
             )
         name = str(known[key].name)
-        if name in _COMMAND_LINE_ONLY:
+        if name not in allowed:
             raise HydraError(f"{path} cannot set {key}", remedy=f"pass --{key} on the command line")
         context.default_map[name] = _as_typed(known[key], value, f"invalid {key} in {path}")
     return path

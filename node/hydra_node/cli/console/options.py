@@ -7,15 +7,14 @@ import typer
 from hydra_node.errors import InvalidOptionError
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
-RequestIdOption = Annotated[str, typer.Option(help="Repeating a command resumes it. To escrow again, pass a new name.")]
 
 
 def given_options(context: typer.Context, *parameters: str) -> list[str]:
-    """Return the flags of those `parameters` that the user set on the command line or in a job file."""
+    """Return the flags of those `parameters` that the user set on the command line."""
     given = []
     for name in parameters:
         source = context.get_parameter_source(name)
-        if source is not None and source.name in ("COMMANDLINE", "DEFAULT_MAP") and context.params[name] is not False:
+        if source is not None and source.name == "COMMANDLINE" and context.params[name] is not False:
             given.append(next(each.opts[0] for each in context.command.params if each.name == name))
     return given
 

@@ -7,9 +7,12 @@ cells. Before a source is published, `screening` looks for personal data and `ge
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Literal
+from typing import Annotated, Literal
+
+from msgspec import Meta
 
 from hydra_node.datasets.columns import LabelKind
+from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
 Report = Callable[[str], None]
 """A callback that receives one line about what was read, converted or left out."""
@@ -17,43 +20,37 @@ Report = Callable[[str], None]
 PersonalDataChoice = Literal["stop", "skip", "keep"]
 
 
-@dataclass(frozen=True)
-class ReadOptions:
-    """How to read a source. Empty values are inferred.
+@dataclass(frozen=True, kw_only=True)
+class ReadOptions(Options):
+    """How to read a file, a folder or a table. What is left out is inferred."""
 
-    Attributes:
-        label: Column of labels, or several comma-separated columns of 0 and 1.
-        label_kind: What a label is: one class, several classes, a tag for each word, or a number.
-        text: Column of input texts, or two comma-separated columns for a pair.
-        image: Column of images or image paths.
-        prompt: Column of prompts, or several comma-separated columns.
-        completion: Column of completions.
-        messages: Column of conversations.
-        drop: Columns to omit.
-        split: Split to read, or "all". The default is "train" if the source has splits.
-        sheet: Sheet of an Excel file. The default is the first that has a table.
-        encoding: Encoding of text files.
-        scale: Divisor of numbers and arrays. By default, numbers are standardized and arrays are unchanged.
-        classes: Number of classes, if labels are indices and some do not occur.
-        skip_unlabeled: Whether to leave out rows without a label instead of refusing them.
-        keep_unused: Whether to store the columns that training does not use.
-        personal_data: What to do before publishing rows with card numbers, e-mail addresses or phone numbers: "stop"
-            with an error that names them, "skip" those rows, or "keep" them.
-    """
-
-    label: str = ""
+    label: Annotated[str, COMMON] = ""
+    """Column of labels. Several columns of 0 and 1 are separated by commas."""
     label_kind: LabelKind | None = None
+    """What a label is: one class, several classes, a tag for each word, or a number."""
     text: str = ""
+    """Column of input texts, or A,B for a pair."""
     image: str = ""
+    """Column of images or image paths."""
     prompt: str = ""
+    """Column of prompts, or A,B to join several."""
     completion: str = ""
+    """Column of completions."""
     messages: str = ""
+    """Column of conversations."""
     drop: tuple[str, ...] = ()
+    """Columns to omit."""
     split: str = ""
+    """Split to read, or "all". Default: "train", or "test" for a test set."""
     sheet: str = ""
+    """Sheet of an Excel file. Default: the first that has a table."""
     encoding: str = ""
-    scale: float | None = None
-    classes: int | None = None
+    """Encoding of text files. Default: detected."""
+    scale: Annotated[float | None, Meta(gt=0)] = None
+    """Divide arrays and numbers by this. Default: keep arrays, and standardize numbers."""
     skip_unlabeled: bool = False
-    keep_unused: bool = True
-    personal_data: PersonalDataChoice = "stop"
+    """Leave out rows without a label, instead of refusing them."""
+    keep_unused: Annotated[bool, NO_FLAG] = True
+    """Also store the columns that training does not use."""
+    personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"
+    """What to do before publishing rows with card numbers, e-mail addresses or phone numbers."""

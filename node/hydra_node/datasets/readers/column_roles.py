@@ -82,7 +82,7 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
         raise _unclear("the input", profiles, "--text or --image")
     if not label:
         return roles
-    kind = options.label_kind or _label_kind(profiles, label, roles, bool(options.classes) or label in declared)
+    kind = options.label_kind or _label_kind(profiles, label, roles, label in declared)
     if kind == "tags":
         roles = {_single(list(roles), "--text"): ("words", "input")}
     return roles | {label: (kind, "label")}
@@ -103,8 +103,6 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
     has_numbers = any(kind in ("number", "array") for kind, _ in roles.values())
     if options.scale is not None and not has_numbers:
         raise no_effect("--scale", "numbers or arrays")
-    if options.classes and label_kinds != ["category"]:
-        raise no_effect("--classes", "label with one class per row")
     if options.label_kind and not label_kinds:
         raise InvalidDataError("the data has no labels for --task or --label-kind", remedy="name them with --label")
     if options.skip_unlabeled and not label_kinds:

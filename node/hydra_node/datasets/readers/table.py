@@ -379,8 +379,6 @@ class Table:
 
     def _categories(self, name: str, role: Role) -> tuple[str, ...]:
         profile = self.profiles[name]
-        if role == "label" and self.options.classes:
-            return tuple(map(str, range(self.options.classes)))
         declared = self._source.context.names.get(name)
         if declared and self._left_out:
             declared = tuple(

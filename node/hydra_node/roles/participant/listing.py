@@ -11,10 +11,10 @@ from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.events import Busy
-from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
 from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.options import require_type
 
 UNAVAILABLE = "unavailable (no provider)"
 RETRY_SECONDS = 3600

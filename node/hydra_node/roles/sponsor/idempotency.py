@@ -1,6 +1,5 @@
 """Find the job or campaign that an equal request has opened, so that repeating a request escrows nothing more."""
 
-import dataclasses
 import hashlib
 import json
 from collections.abc import Mapping
@@ -16,8 +15,7 @@ from hydra_node.events import (
     JobCreated,
 )
 from hydra_node.session.session import Session
-
-_AMOUNTS = ("reward", "rate", "validator_fee", "min_stake", "bond")
+from hydra_node.system.options import options_of
 
 
 def request_key(request: Any, currency: Currency, *inputs: str, **replaced: object) -> str:
@@ -27,7 +25,7 @@ def request_key(request: Any, currency: Currency, *inputs: str, **replaced: obje
     therefore a digest of what the user asked for.
 
     Args:
-        request: A dataclass. Fields at their default are omitted, so that new options change no key.
+        request: An instance of `Options`. Fields at their default are omitted, so that new options change no key.
         currency: That of its amounts, which count by their value.
         *inputs: The fields that may name files or folders, which then count by their contents.
         **replaced: What stands in for fields that JSON cannot hold.
@@ -41,11 +39,11 @@ def request_key(request: Any, currency: Currency, *inputs: str, **replaced: obje
 
 def _chosen(options: Any, currency: Currency, replaced: Mapping[str, object]) -> dict[str, Any]:
     chosen = {}
-    for each in dataclasses.fields(options):
+    for each in options_of(type(options)).values():
         value = replaced.get(each.name, getattr(options, each.name))
-        if dataclasses.is_dataclass(value):
+        if each.is_section:
             value = _chosen(value, currency, {})
-        elif each.name in _AMOUNTS and value != "":
+        elif each.is_amount and value != "":
             value = currency.parse(str(value))
         value = _canonical(value)
         if value not in (each.default, {}):

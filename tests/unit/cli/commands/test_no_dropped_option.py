@@ -59,7 +59,6 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
         (node, "devnet up --block-time=5", "already runs with --block-time 1"),
         (node, "node start --locked --password-file=a", "cannot be used with --locked"),
         (node, f"{CAMPAIGN} texts.json --scale=2", "--scale has no effect"),
-        (node, f"{CAMPAIGN} texts.json --classes=2", "--classes has no effect"),
         (node, f"{CAMPAIGN} texts.json --label-kind=category", "no labels"),
         (node, f"{CAMPAIGN} texts.json --text=text --image=note", "cannot be used with --image"),
         (node, f"{CAMPAIGN} texts.json --messages=text --prompt=note", "cannot be used with --prompt"),
@@ -91,7 +90,7 @@ def test_the_keys_of_a_job_file_that_flags_replace_are_known() -> None:
 
 
 def test_training_options_that_undo_each_other_are_refused() -> None:
-    with pytest.raises(HydraError, match="both lr"):
+    with pytest.raises(HydraError, match="both --lr"):
         TrainingOptions(lr=0.1).reject_overridden({"optimizer": {"lr": 0.2}})
     with pytest.raises(HydraError, match="uses no label"):
         TrainingOptions(task=Task.CAUSAL_LM).for_reading(ReadOptions(label="stars"))

@@ -40,7 +40,7 @@ def test_out_of_range_transaction_number_is_not_found(tmp_path: Path) -> None:
 def test_conflicting_options_are_named() -> None:
     result = CliRunner().invoke(app, ["job", "create", "--steps", "5", "--epochs", "1"])
     assert isinstance(result.exception, InvalidOptionError)
-    assert str(result.exception) == "--epochs cannot be used with --steps; remove --epochs or --steps"
+    assert str(result.exception) == "--epochs cannot be used with --steps; remove --epochs"
 
 
 def test_an_unreadable_job_file_is_reported(tmp_path: Path) -> None:

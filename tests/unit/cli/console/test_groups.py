@@ -66,13 +66,13 @@ def describe(command: Any) -> dict[str, tuple[Any, ...]]:
 
 @pytest.mark.parametrize("group", FLAGS)
 def test_a_group_offers_exactly_its_options(group: type) -> None:
-    assert describe(typer.main.get_command(program_of(group, []))).keys() == FLAGS[group]
+    assert describe(typer.main.get_command(program_of(group, []))).keys() == FLAGS[group] | {"--help-all"}
 
 
 @pytest.mark.parametrize(("path", "command"), COMMANDS, ids=[" ".join(path) for path, _ in COMMANDS])
 def test_every_command_offers_its_groups_whole_and_alike(path: tuple[str, ...], command: Any) -> None:
     offered = describe(command)
-    for hint in get_type_hints(inspect.unwrap(command.callback)).values():
+    for hint in get_type_hints(inspect.unwrap(command.callback), include_extras=True).values():
         if isinstance(hint, type) and dataclasses.is_dataclass(hint):
             expected = describe(typer.main.get_command(program_of(hint, [])))
             assert {flag: offered.get(flag) for flag in expected} == expected

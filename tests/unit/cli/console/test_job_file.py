@@ -22,14 +22,14 @@ def parse(content: str, *options: str) -> Any:
 
 def test_every_kind_of_option_can_be_set() -> None:
     amount = "0.000012345678901234"
-    from_file = parse(f'title = "-a"\nmax-length = 9\nrate = {amount}\ndrop = ["a", "b"]\nwait = false\njson = true')
-    typed = parse("", "--title=-a", "--max-length=9", f"--rate={amount}", "--drop=a", "--drop=b", "--no-wait", "--json")
+    from_file = parse(f'title = "-a"\nmax-length = 9\nrate = {amount}\ndrop = ["a", "b"]\nbrowsers = true')
+    typed = parse("", "--title=-a", "--max-length=9", f"--rate={amount}", "--drop=a", "--drop=b", "--browsers")
     assert from_file.params == typed.params
 
 
 def test_the_file_yields_to_the_command_line() -> None:
     values = parse('title = "ada"\nseed = 2\ndrop = ["a"]', "--seed=3", "--drop=b").params
-    assert (values["title"], values["seed"], list(values["drop"])) == ("ada", 3, ["b"])
+    assert (values["title"], values["seed"], list(values["drop"])) == ("ada", "3", ["b"])
 
 
 def test_only_a_changed_value_opens_another_job() -> None:
@@ -48,6 +48,8 @@ def test_only_a_changed_value_opens_another_job() -> None:
     ("content", "message"),
     [
         ("max_length = 8", "unknown key 'max_length'.*max-length"),
+        ("dry-run = false", "cannot set dry-run"),
+        ('personal-data = "keep"', "cannot set personal-data"),
         ("yes = true", "cannot set yes"),
         ('out = "elsewhere"', "cannot set out"),
         ('rpc = "https://example.org"', "cannot set rpc"),

@@ -18,14 +18,13 @@ from hydra_node.events import (
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import FEE_ITEMS, MIN_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy, PinnedModel
+from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy, PinnedModel
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.protocol.terms import (
     STRANGER_FEE_DIVISOR,
-    InvalidTermsError,
     Offer,
     check_campaign,
     default_bond,
@@ -42,9 +41,9 @@ from hydra_node.roles.sponsor.campaigns.inviting import invite_once
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
+from hydra_node.system.options import require_type
 
 MIN_DEFAULT_ITEMS = 100
 
@@ -52,7 +51,7 @@ MIN_DEFAULT_ITEMS = 100
 def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> int:
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
-    invited = list(dict.fromkeys(map(session.address_of, _as_tuple(request.invite))))
+    invited = list(dict.fromkeys(map(session.address_of, request.invite)))
     source = names.resolve(session, request.reference)
     with datasets.scan(session, source, request.columns, publishes=True) as table:
         policy = CampaignPolicy.from_fields(
@@ -62,21 +61,20 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
                 table,
                 text_bytes=request.text_bytes,
                 image_size=request.image_size,
-                new_classes=_as_tuple(request.new_classes),
-                wants=_as_tuple(request.wants),
+                new_classes=request.new_classes,
+                wants=request.wants,
             ),
             reference="",
             price_wei=1,  # decided below, with the other terms that need the chain
-            licenses=_as_tuple(request.licenses),
+            licenses=request.licenses,
             consent=request.consent,
             max_items=request.max_items or items.MAX_ITEMS,
-            max_items_each=request.max_items_each,
             sealed=request.sealed,
         )
         schema = policy.item_schema
         examples = to_items(table, schema)
     packed = items.pack(schema, examples)
-    wants = parse_wants(_as_tuple(request.wants), schema)
+    wants = parse_wants(request.wants, schema)
     client = session.signer
     key = request_key(request, client.currency, "reference", "encoder", "language_model", reference=source)
     resumed = resume_opening(session, key)
@@ -85,7 +83,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
-    declared = names.declared_languages(session, request.reference, schema, _as_tuple(request.languages))
+    declared = names.declared_languages(session, request.reference, schema, request.languages)
     languages = reference.note_unchecked(session.note, schema, examples, declared).languages
     models = reference.locate_models(schema, request.encoder, request.language_model, session.note, languages)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
@@ -160,11 +158,6 @@ def _invite(session: Session, number: int, key: str, named: Sequence[str], repor
     ledger.remove_invitees(client.address, marked)
 
 
-def _as_tuple(texts: Sequence[str]) -> tuple[str, ...]:
-    """A single text is a sequence too, of its letters."""
-    return (texts,) if isinstance(texts, str) else tuple(texts)
-
-
 def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacity) -> tuple[Offer, CampaignTerms, int]:
     """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
 
@@ -174,8 +167,6 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
     parse = client.currency.parse
     reward = positive_amount(request.reward, client.currency)
     wanted = max(empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
-    if wanted < MIN_ITEMS:
-        raise InvalidTermsError(f"{wanted} items are too few", expected=f"at least {MIN_ITEMS}", remedy="raise --items")
     capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))

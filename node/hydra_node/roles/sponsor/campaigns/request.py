@@ -2,85 +2,90 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
+
+from msgspec import Meta
 
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
 from hydra_node.roles.participant.account import Amount
-from hydra_node.session.arguments import check_fields, require_type
+from hydra_node.system.options import COMMON, Flag, Options, require_type
 
 if TYPE_CHECKING:
     from hydra_node.roles.sponsor.campaigns.names import Source
 
 
-CONSENT = "I have the right to share this data, and everyone who appears in it has consented."
+@dataclass(frozen=True, kw_only=True)
+class ScoringOptions(Options):
+    """A campaign's pretrained models and wanted groups, which `hydra-validator score` can try without a campaign."""
+
+    wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
+    """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, brightness,
+    grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn."""
+    new_classes: Annotated[Sequence[str], Flag("--new-class")] = ()
+    """Classes to collect although the reference has no example of them."""
+    languages: Annotated[Sequence[str], Flag("--language")] = ()
+    """ISO 639 codes of languages to accept besides those of the reference, such as "sw"."""
+    encoder: str = ""
+    """Model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM."""
+    language_model: str = ""
+    """Model that finds word salad, or "none". Default: distilgpt2."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class CampaignRequest:
-    """A call for data. Amounts are tokens, such as 1000 or "0.5 USDC".
+class CampaignRequest(ScoringOptions):
+    """A call for data. Amounts are tokens, such as 1000 or "0.5 USDC"."""
 
-    Attributes:
-        reference: A file or folder of clean examples, which defines what an item is and becomes public. It needs at
-            least 22 distinct items, and better 120 or more. An earlier campaign or a dataset can serve as well.
-        reward: The total to escrow. What is not spent is refunded.
-        title: A short description of the requested data.
-        instructions: What contributors should know before they collect it.
-        columns: How to read the reference, such as which column has the labels.
-        text_bytes: The longest text. Default: room for twice the reference's longest, in any script.
-        new_classes: Classes to collect although the reference has no example of them.
-        image_size: The side of an image. Default: as in the reference, up to 128.
-        encoder: The model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM.
-        language_model: The model that finds word salad, or "none". Default: distilgpt2.
-        languages: The ISO 639 codes of languages to accept besides those of the reference, such as "sw".
-        wants: Groups to ask for, and their bonus if invited, such as "Older women: sex=Female,age>65 +50%".
-        licenses: Those under which contributors may submit.
-        consent: The statement that they must accept.
-        sealed: Whether submissions are encrypted for the validators and the sponsor.
-        items: How many items you want. An ordinary one earns the reward, less the validators' fee, over this number.
-            Default: as many as the reference has, and at least 100.
-        invite: The addresses of contributors that you trust. See `Campaign.invite`.
-        invited_only: Whether only invited contributors may submit.
-        max_items: The most items in a submission. Default: by their size.
-        max_items_each: The most paid items of one contributor.
-        max_submissions: The capacity, from 64 to 4096. Fees rise steeply toward it.
-        bond: The deposit for a submission. Default: 2 tokens (testnet: 0.2).
-        commit_seconds: For how long contributors can submit.
-        reveal_seconds: The time that follows, in which their nodes reveal the data. Default: by the commit phase.
-        window: Seconds for each phase of the validators' vote. Default: by size.
-        validator_fee: The validators' part of the reward. Default: 5%.
-        request_id: A new name opens a second campaign for an otherwise equal request.
+    reference: Annotated["Source", COMMON]
+    """Clean examples, which define an item and become public. A file, folder, hub dataset, CID or campaign:N with at
+    least 22 distinct items, and better 120 or more.
+
+    It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`.
     """
-
-    reference: "Source"
-    reward: Amount
-    title: str = "training data"
-    instructions: str = ""
+    reward: Annotated[Amount, COMMON]
+    """Tokens to escrow, such as 1000. What is not spent is refunded."""
+    title: Annotated[str, COMMON] = "training data"
+    """Short description of the requested data."""
+    instructions: Annotated[str, COMMON] = ""
+    """What contributors should know before they collect."""
     columns: ReadOptions = field(default_factory=ReadOptions)
-    text_bytes: int | None = None
-    new_classes: Sequence[str] = ()
-    image_size: int | None = None
-    encoder: str = ""
-    language_model: str = ""
-    languages: Sequence[str] = ()
-    wants: Sequence[str] = ()
-    licenses: Sequence[str] = ("CC0-1.0",)
-    consent: str = CONSENT
-    sealed: bool = False
-    items: int | None = None
-    invite: Sequence[str] = ()
+    """How to read the reference, such as which column has the labels."""
+    text_bytes: Annotated[int | None, Meta(ge=1)] = None
+    """Size limit of a text. Default: room for twice the reference's longest, in any script."""
+    image_size: Annotated[int | None, Meta(ge=1)] = None
+    """Side of an image, in pixels. Default: as in the reference, up to 128."""
+    licenses: Annotated[Sequence[str], Flag("--license", common=True)] = ("CC0-1.0",)
+    """Licenses under which contributors may submit."""
+    consent: str = "I have the right to share this data, and everyone who appears in it has consented."
+    """Statement that contributors must accept."""
+    sealed: Annotated[bool, COMMON] = False
+    """Encrypt submissions for the validators and you."""
+    items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
+    """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
+    Default: as many as the reference has, or 100 if that is more."""
+    invite: Annotated[Sequence[str], COMMON] = ()
+    """Addresses or wallet names of contributors that you trust."""
     invited_only: bool = False
-    max_items: int | None = None
-    max_items_each: int | None = None
-    max_submissions: int = 64
+    """Accept submissions only from invited contributors."""
+    max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
+    """The most items in a submission. Default: by their size."""
+    max_submissions: Annotated[int, Meta(ge=64, le=MAX_SUBMISSIONS)] = 64
+    """The most submissions that the campaign takes. Fees rise steeply toward this number."""
     bond: Amount = ""
-    commit_seconds: int = 3600
-    reveal_seconds: int | None = None
-    window: int | None = None
+    """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
+    commit_seconds: Annotated[int, Meta(ge=1), COMMON] = 3600
+    """For how long contributors can submit."""
+    reveal_seconds: Annotated[int | None, Meta(ge=1)] = None
+    """Length of the phase in which contributors' nodes reveal the data. Default: by `commit_seconds`."""
+    window: Annotated[int | None, Meta(ge=1)] = None
+    """Seconds per phase of the validators' vote. Default: by the campaign's size."""
     validator_fee: Amount = ""
+    """The validators' part of the reward. Default: 5%."""
     request_id: str = ""
+    """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
-    def __post_init__(self) -> None:
+    def _validate(self) -> None:
         from hydra_node.roles.sponsor.campaigns.names import Source  # imports pyarrow, which --help should not wait for
 
         require_type("reference", self.reference, Source)
-        check_fields(self)

@@ -35,11 +35,11 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
+from hydra_node.system.options import require_type
 from hydra_node.system.terminal import pluralize
 
 

@@ -3,12 +3,16 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
+from msgspec import Meta
+
+from hydra_node.compute.spec import MAX_TITLE_LENGTH
 from hydra_node.datasets.readers import ReadOptions
-from hydra_node.models.options import TrainingOptions
+from hydra_node.errors import InvalidOptionError
+from hydra_node.models.options import TrainingOptions, check_overrides
 from hydra_node.roles.participant.account import Amount
-from hydra_node.session.arguments import check_fields
+from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
 if TYPE_CHECKING:
     from torch import nn
@@ -19,78 +23,106 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, kw_only=True)
-class PaymentOptions:
-    """How a job's reward is divided and secured. Amounts are tokens, such as 500 or "0.5 USDC".
-
-    Attributes:
-        rate: Pay per certified sample. Default: the reward, less the validator fee, divided by the samples.
-        validator_fee: The validators' part of the reward. Default: 5% to 20%, by their expected computation.
-        min_stake: Stake per trainer, lost for cheating. Default: at least 100 tokens (testnet: 10), and up to four
-            hours of a trainer's pay if that makes the audits cheaper.
-        audit_rate: Fraction of the steps that the committee replays in full. Default: 0.05.
-        window: Seconds per phase of a vote. Default: by the job's size.
-        duration: Time limit in seconds. Default: by the job's size.
-    """
+class PaymentOptions(Options):
+    """How a job's reward is divided and secured. Amounts are tokens, such as 500 or "0.5 USDC"."""
 
     rate: Amount = ""
+    """Pay per certified sample. Default: the reward, less the validator fee, divided by the samples."""
     validator_fee: Amount = ""
+    """The validators' part of the reward. Default: 5% to 20%, by their expected computation."""
     min_stake: Amount = ""
-    audit_rate: float | None = None
-    window: int | None = None
-    duration: int | None = None
+    """Stake per trainer, lost for cheating. Default: at least 100 tokens (testnet: 10), and up to four hours of a
+    trainer's pay if that makes the audits cheaper."""
+    audit_rate: Annotated[float | None, Meta(ge=0, le=1)] = None
+    """Fraction of the steps that the committee replays in full. Default: 0.05."""
+    window: Annotated[int | None, Meta(ge=1)] = None
+    """Seconds per phase of the validators' vote. Default: by the job's size."""
+    duration: Annotated[int | None, Meta(ge=1)] = None
+    """Time limit of the job in seconds. Default: by its size."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class JobRequest:
+class JobRequest(Options):
     """A model to train, its data and the reward. The rest is inferred. The model and the data become public.
 
-    Attributes:
-        model: "mlp" or "cnn" to train from scratch, a hub name or folder to fine-tune, or your own `nn.Module`.
-            A module is not modified. It trains in float32 and in its current mode, and parameters that do not require
-            grad stay frozen. Seed its initialization, or a repeated request will open a second job.
-        data: A file or folder, a hub dataset, a CID, "campaign:N", a `Campaign` or a `Dataset`, or a list of these to
-            combine. For a module, it is instead a mapping of arrays with one row per sample, or a map-style
-            `torch.utils.data.Dataset` of mappings or tuples. Each item is read once, so random augmentation is frozen.
-        test: Labeled rows on which `Job.wait` evaluates the trained model. They never leave this machine, and another
-            test set opens no second job.
-        group_by: Columns of `test` by whose values the results are divided. The model need not read them.
-        reward: The tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Required, except on a
-            devnet.
-        title: The job's public name. Default: what it trains.
-        loss: For a module: maps it and a batch to one loss per sample, of shape (B,), or to a mapping with that "loss"
-            and the "correct" predictions (B,). The batch has the form of a sample, with float32, int64 or bool
-            tensors. The loss must not branch on values, and must also work in eval mode.
-        padding: For a module: the value that pads each field of integer sequences on the right. The fields of a tuple
-            are named "0", "1" and so on.
-        columns: How to read a file, such as which column has the labels.
-        license_name: The license of the data.
-        training: Epochs, batch size, LoRA and the like.
-        trainers: The addresses or local wallet names of the only trainers that may join, which makes the job *closed*.
-            The list is public and cannot be changed. Default: anyone may join.
-        links: The trainers' network. Default: "home", except on a devnet.
-        local_steps: Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but for a closed job from `links`.
-        spec: Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`.
-        payment: Further terms, such as the stake or the audit rate.
-        request_id: A new name opens a second job for an otherwise equal request.
+    The fields, with those of `columns`, `training` and `payment`, are also the flags of `job create` and the keys of a
+    job file.
     """
 
-    model: "str | Path | nn.Module"
-    data: "Source | Sequence[Source] | Data"
-    test: "Source | None" = None
-    group_by: Sequence[str] = ()
-    reward: Amount = ""
-    title: str = ""
-    loss: "Loss | None" = None
-    padding: Mapping[str, int] = field(default_factory=dict)
-    columns: ReadOptions = field(default_factory=ReadOptions)
-    license_name: str = "none"
-    training: TrainingOptions = field(default_factory=TrainingOptions)
-    trainers: Sequence[str] = ()
-    links: Literal["home", "lan"] | None = None
-    local_steps: int | None = None
-    spec: Mapping[str, Any] = field(default_factory=dict)
-    payment: PaymentOptions = field(default_factory=PaymentOptions)
-    request_id: str = ""
+    model: Annotated["str | Path | nn.Module", COMMON]
+    """Hub name or folder, or "mlp" or "cnn" from scratch.
 
-    def __post_init__(self) -> None:
-        check_fields(self)
+    It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
+    parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
+    """
+    data: Annotated["Source | Sequence[Source] | Data", Flag(common=True, repeatable=True)]
+    """File, folder, hub dataset, CID or campaign:N. Several are combined.
+
+    It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`. For a module, it is instead a mapping
+    of arrays with one row per sample, or a map-style `torch.utils.data.Dataset` of mappings or tuples. Each item is
+    read once, so random augmentation is frozen.
+    """
+    test: Annotated["Source | None", COMMON] = None
+    """Private test set on which to evaluate the model. It never leaves this machine, and opens no second job."""
+    group_by: Sequence[str] = ()
+    """Columns of `test` by whose values the results are divided. The model need not read them."""
+    reward: Annotated[Amount, COMMON] = ""
+    """Tokens to escrow, such as 500 or "0.5 USDC". What is not spent is refunded. Only a devnet has a default."""
+    title: str = ""
+    """Public name of the job. Default: what it trains."""
+    loss: Annotated["Loss | None", NO_FLAG] = None
+    """For a module: a function of it and a batch that returns one loss per sample, of shape (B,).
+
+    It may instead return a mapping with that "loss" and the "correct" predictions (B,). The batch has the form of a
+    sample, with float32, int64 or bool tensors. The loss must not branch on values, and must also work in eval mode.
+    """
+    padding: Annotated[Mapping[str, int], NO_FLAG] = field(default_factory=dict)
+    """For a module: the value that pads each field of integer sequences on the right. A tuple's first field is "0"."""
+    columns: ReadOptions = field(default_factory=ReadOptions)
+    """How to read the data, such as which column has the labels."""
+    license_name: Annotated[str, Flag("--license")] = "none"
+    """License of the data, such as CC0-1.0."""
+    training: TrainingOptions = field(default_factory=TrainingOptions)
+    """Epochs, batch size, LoRA and the like."""
+    trainers: Annotated[Sequence[str], Flag("--trainer")] = ()
+    """Addresses or wallet names of the only trainers that may join. The list is public and final. Default: anyone."""
+    links: Literal["home", "lan"] | None = None
+    """The trainers' network. Default: "home", except on a devnet."""
+    local_steps: Annotated[int | None, Meta(ge=1)] = None
+    """Optimizer steps per all-reduce; 1 is synchronous. Default: 1, but with `trainers` it follows from `links`."""
+    spec: Annotated[Mapping[str, Any], NO_FLAG] = field(default_factory=dict)
+    """Fields of the training spec that replace the planned ones, such as `{"optimizer": {"name": "sgd"}}`."""
+    payment: PaymentOptions = field(default_factory=PaymentOptions)
+    """Further terms, such as the stake or the audit rate."""
+    request_id: str = ""
+    """Repeating a request resumes its job. To escrow a second reward, give a new name here."""
+
+    def _validate(self) -> None:
+        check_overrides(self.spec)
+        self.training.reject_overridden(self.spec)
+        if len(self.title) > MAX_TITLE_LENGTH or not self.title.isprintable():
+            raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
+        if self.group_by and self.test is None:
+            raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
+        self._check_model_fits()
+
+    def _check_model_fits(self) -> None:
+        """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""
+        from hydra_node.roles.sponsor.campaigns import names  # imports pyarrow, which --help should not wait for
+
+        is_source = bool(names.names_in(self.data))
+        if isinstance(self.model, str | Path):
+            if self.loss or self.padding or not is_source:
+                raise InvalidOptionError(
+                    "a loss, padding and data in memory need your own module as the model",
+                    remedy="pass an nn.Module, or save the data to a file and leave out the loss",
+                )
+            return
+        if self.loss is None or is_source:
+            raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
+        if self.test is not None:
+            raise InvalidOptionError(
+                "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
+            )
+        self.training.reject_changed("your own module", "task", "lora", "head_only", "max_length", "image_size")
+        self.columns.reject_changed("your own module")
