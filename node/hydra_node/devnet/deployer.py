@@ -4,6 +4,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+import hydra_node.chain.preload
+
 from eth_account.hdaccount import generate_mnemonic
 from eth_account.types import Language
 

@@ -14,6 +14,8 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
 
+import hydra_node.chain.preload
+
 import msgspec
 import requests
 import urllib3

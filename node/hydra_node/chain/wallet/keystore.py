@@ -13,6 +13,8 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, NoReturn, Self, cast
 
+import hydra_node.chain.preload
+
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from eth_account import Account

@@ -3,6 +3,8 @@
 from collections.abc import Mapping
 from typing import Any
 
+import hydra_node.chain.preload
+
 from eth_account import Account
 from eth_account.messages import SignableMessage, encode_defunct, encode_typed_data
 from eth_keys.exceptions import BadSignature

@@ -1,5 +1,7 @@
 """The prefunded accounts of a development chain. Their keys are not secret, and must never control real funds."""
 
+import hydra_node.chain.preload
+
 from eth_account import Account
 from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from eth_account.signers.local import LocalAccount
