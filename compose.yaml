@@ -23,7 +23,7 @@ x-network: &network
 services:
   bootstrap:
     <<: *service
-    command: hydra-node node start --foreground --locked --listen 0.0.0.0:4001
+    command: hydra-node volunteer start --no-train --foreground --listen 0.0.0.0:4001
     volumes: ["bootstrap:/data"]
 
   validator:

@@ -134,7 +134,7 @@ class Cluster(Supervisor):
                     stack.callback(filesystem.discard, self.folder / name)
             await stack.enter_async_context(self.running())
             bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
-            await self.spawn(bootstrap, NODE, "node", "start", "--foreground", "--locked")
+            await self.spawn(bootstrap, NODE, "volunteer", "start", "--no-train", "--foreground")
             rpc_url = await self._start_chain(chain)
             await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others])
             peer = await self.event("serve", "serving")

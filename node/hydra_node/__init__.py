@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from hydra_node.compute.spec import AdamWSpec as AdamWSpec
     from hydra_node.compute.spec import SgdSpec as SgdSpec
     from hydra_node.daemon.activity import Activity as Activity
-    from hydra_node.daemon.background import NodeStatus as NodeStatus
     from hydra_node.daemon.earnings import Earning as Earning
     from hydra_node.daemon.limits import Limits as Limits
     from hydra_node.dashboard.service import run_dashboard as run_dashboard
@@ -101,7 +100,6 @@ _MODULES = {
     "Limits": "daemon.limits",
     "ReviewedSubmission": "roles.sponsor.campaigns.review.submissions",
     "ReviewedItem": "roles.sponsor.campaigns.review.submissions",
-    "NodeStatus": "daemon.background",
     "Operation": "session.operation",
     "Outcome": "roles.sponsor.jobs.evaluate.results",
     "PaymentOptions": "roles.sponsor.jobs.request",

@@ -563,12 +563,6 @@ class NetworkJoined(Event, frozen=True):
     gas_wei: int
 
 
-class NodeStarted(Event, frozen=True):
-    """The wallet's node runs in the background, as the process `pid`."""
-
-    pid: int
-
-
 class AwaitingFunds(Event, frozen=True):
     """A volunteer cannot start until `address` receives `missing_wei` in tokens and, if it `needs_gas`, some ether."""
 
@@ -578,7 +572,7 @@ class AwaitingFunds(Event, frozen=True):
 
 
 class VolunteerStarted(Event, frozen=True):
-    """The process `pid` takes job after job in the background, with `stake_wei` at stake."""
+    """The daemon runs as the process `pid`. It trains with `stake_wei` at stake, or only serves if that is 0."""
 
     pid: int
     stake_wei: int

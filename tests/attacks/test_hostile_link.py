@@ -6,6 +6,7 @@ import json
 import shutil
 import threading
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -202,7 +203,7 @@ def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: Wo
     enrollment = Enrollment.load(config.home)
     assert enrollment is not None
     with pytest.raises(HydraError, match="another network"):
-        Service(config.home, enrollment)._train(later.session.password())
+        Service(config.home, enrollment)._start(later.session.password(), ExitStack())
 
 
 @pytest.mark.slow

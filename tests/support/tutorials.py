@@ -41,5 +41,5 @@ def shell_running(commands: Sequence[str], folder: Path, home: Path) -> Iterator
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)
             for node in home.glob("nodes/*"):
-                run_in(home, "node", "stop", "--wallet", node.name)
+                run_in(home, "volunteer", "stop", "--wallet", node.name)
             run_in(home, "devnet", "down")

@@ -78,5 +78,5 @@ def test_a_base_installation_is_small_and_earns_pay(tmp_path: Path) -> None:
         events = [json.loads(line) for line in trained.splitlines()]
         assert sum(int(event["amount_wei"]) for event in events if event["event"] == "claimed") > 0
     finally:
-        run_in(home, "node", "stop")
+        run_in(home, "volunteer", "stop")
         run_in(home, "devnet", "down")

@@ -89,7 +89,7 @@ def linux(tmp_path: Path) -> Iterator[Path]:
         assert up.returncode == 0, up.stderr
         yield home
     finally:
-        run_in(home, "node", "stop")
+        run_in(home, "volunteer", "stop")
         run_in(home, "devnet", "down")
 
 

@@ -53,7 +53,7 @@ def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path
     sponsor.run("job", "wait", "1")
     sponsor.run("job", "verify", "1")
     sponsor.run("job", "export", "1", "--out", on_windows(sponsor.home / "model"))
-    sponsor.run("node", "stop")
+    sponsor.run("volunteer", "stop")
     assert load_file(sponsor.home / "model" / "model.safetensors")
 
 

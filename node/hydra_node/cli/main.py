@@ -57,9 +57,6 @@ _COMMANDS = {
     "job verify": "job.verify",
     "job wait": "job.wait",
     "join": "network.join",
-    "node start": "node.start",
-    "node status": "node.status",
-    "node stop": "node.stop",
     "stake": "tokens.stake",
     "stake-and-train": "train.stake_and_train",
     "transfer": "tokens.transfer",
@@ -85,9 +82,8 @@ _GROUPS = {
     "device": "Invite phones and browsers to your gateway.",
     "devnet": "Manage a local network.",
     "job": "Create training jobs; follow jobs and campaigns.",
-    "node": "Manage the node that serves a wallet's jobs.",
     "tx": "List transactions and cancel a pending one.",
-    "volunteer": "Earn with this computer's spare time.",
+    "volunteer": "Run a node in the background, and earn with spare time.",
     "wallet": "Manage wallets.",
 }
 _SECTIONS = {

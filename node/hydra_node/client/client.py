@@ -143,24 +143,6 @@ class Client:
 
         return Storage(Node(self.session).block_store(), self._resolve)
 
-    def start_node(self, *, locked: bool = False, until_idle: bool = False, relay_limit: float = 2.0) -> int:
-        """Run the wallet's node in a process that outlives this one, and return the ID of that process.
-
-        Args:
-            locked: Whether to sign nothing, so that the node neither reveals data nor claims.
-            until_idle: Whether to exit when the wallet has no duty left.
-            relay_limit: The most that the node relays for peers, in MB/s.
-        """
-        return background.serve_detached(self.session, relay_limit, locked=locked, until_idle=until_idle)
-
-    def stop_node(self) -> int:
-        """Stop the node and all work that shares it, as Ctrl-C would, and return how many were asked to stop."""
-        return background.stop(Node(self.session).folder, background.STOP_SECONDS)
-
-    def node_status(self) -> background.NodeStatus:
-        """Return whether the node runs, its disk use and its unfinished duties. This needs no password."""
-        return background.status(Node(self.session))
-
     # The wallet
 
     @property
@@ -368,7 +350,7 @@ class Client:
 
     @property
     def volunteer(self) -> Volunteer:
-        """This computer as a trainer in the background, which gives way to its owner."""
+        """The daemon, which runs the wallet's node in the background and can train in the computer's spare time."""
         from hydra_node.client.volunteer import Volunteer
 
         return Volunteer(self.session)

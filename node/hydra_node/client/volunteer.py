@@ -1,4 +1,4 @@
-"""The owner's controls for a computer that trains in its spare time.
+"""The owner's controls for the daemon, which serves a wallet's jobs and can train in the computer's spare time.
 
 Methods import what only they need, so that a pause takes effect without waiting for the trainer's libraries.
 """
@@ -19,6 +19,7 @@ from hydra_node.events import Busy
 from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
 from hydra_node.session.node import Node
+from hydra_node.session.registry import processes
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
 from hydra_node.system.options import require_type
@@ -32,10 +33,19 @@ class VolunteerStatus:
     """What a computer is doing for Hydra.
 
     Attributes:
+        pid: The process that runs the wallet's node, or None if the node is not running.
+        address: The multiaddr at which the node serves peers.
+        unlocked: Whether the node can sign, which revealing data and claiming rewards require.
+        processes: The IDs of all processes that share the node.
+        log: The daemon's log file.
         trainers: One report for each wallet that has trained here, however its trainer was started.
         paused: The reason for a pause that `resume` would end, or an empty string.
     """
 
+    pid: int | None
+    address: str | None
+    unlocked: bool
+    processes: list[int]
     trainers: list[Activity]
     paused: str
     starts_at_login: bool
@@ -43,16 +53,19 @@ class VolunteerStatus:
 
 
 class Volunteer:
-    """This computer as a trainer that needs no attention, and gives way to its owner. Get it from `Client.volunteer`.
+    """The daemon, which runs a wallet's node in the background and can train. Get it from `Client.volunteer`.
 
-    A home has one volunteer. The limits, the pause and the status also cover the home's other trainers.
+    Each wallet can have a daemon, but only one in a home trains or starts at login.
+    The limits, the pause and the status also cover the home's other trainers.
     """
 
     def __init__(self, session: Session) -> None:
         self._session = session
         self._home = session.config.home
 
-    def start(self, link: str = "", *, rpc: str = "", stake: Amount = "", min_pay: Amount = "") -> int:
+    def start(
+        self, link: str = "", *, train: bool = True, rpc: str = "", stake: Amount = "", min_pay: Amount = ""
+    ) -> int:
         """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
 
         It is safe to interrupt and to repeat. The event `AwaitingFunds` says what to send where. The trainer never
@@ -61,32 +74,57 @@ class Volunteer:
 
         Args:
             link: What `Client.invite` returned. Default: the client's network.
+            train: If false, stake nothing, end the daemon's training, and only run the node. It serves content, relays
+                for peers and, given a wallet and a network, performs the `duties`.
             rpc: Your own RPC URL, to use instead of the link's.
             stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
                 tokens on most networks, stakes what it has, up to ten times that.
             min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens.
 
         Returns:
-            The ID of the trainer's process, which outlives this one.
+            The ID of the daemon's process, which outlives this one.
         """
         from hydra_node.daemon import onboarding
 
+        require_type("train", train, bool)
+        if not train:
+            if link or rpc or stake != "" or min_pay != "":
+                raise InvalidOptionError("link, rpc, stake and min_pay need train=True", remedy="leave them out")
+            return onboarding.start_serving(self._session)
         at_login = self._login_entry().exists()
-        return onboarding.start(self._session, link, rpc=rpc, stake=stake, min_pay=min_pay, at_login=at_login)
+        return onboarding.start_training(self._session, link, rpc=rpc, stake=stake, min_pay=min_pay, at_login=at_login)
 
     def stop(self) -> bool:
-        """Stop the trainer and its start at login, and return whether it was running. The stake stays in place."""
-        self.start_at_login(enabled=False)
-        self._session.report(Busy("handing the last steps over to the validators"))
-        return bool(background.stop(folder_of(self._home), background.STOP_SECONDS))
+        """Stop the daemon, its start at login and all work that shares its node, and return whether any was running.
+
+        The stake stays in place. If the configuration names a wallet, the daemons of other wallets continue.
+        """
+        session = self._session
+        session.report(Busy("stopping; a trainer first hands its last steps over to the validators"))
+        enrollment = Enrollment.load(self._home)
+        enrolled = enrollment.wallet if enrollment else session.wallet_name
+        names_a_node = bool(session.config.wallet or session.config.data_dir)
+        stopped = set()
+        if enrolled == session.wallet_name or not names_a_node:
+            self.start_at_login(enabled=False)
+            # Before the node's other processes, since a second request would interrupt the trainer's handover.
+            if background.stop(folder_of(self._home)):
+                stopped.add(enrolled)
+        elif self._is_enrollment_in_use():
+            session.note(f"{enrolled} still volunteers; to end that: hydra-node volunteer stop --wallet {enrolled}")
+        if background.stop(Node(session).folder):
+            stopped.add(session.wallet_name)
+        for wallet in sorted(stopped):
+            background.warn_unattended(session, wallet)
+        return bool(stopped)
 
     def start_at_login(self, *, enabled: bool = True) -> None:
-        """Have the system start the trainer at each login, or no longer.
+        """Have the system start the daemon at each login, or no longer. It trains only if the last `start` did.
 
         Unless the client has a password file, this saves the wallet's password in the system's keyring.
 
         Raises:
-            HydraError: `start` has not been called for this wallet, or there is neither a keyring nor a password file.
+            HydraError: Another wallet volunteers, or there is neither a keyring nor a password file.
         """
         entry = self._login_entry()
         if not enabled:
@@ -96,13 +134,18 @@ class Volunteer:
 
         session = self._session
         enrollment = Enrollment.load(self._home)
-        if enrollment is None or enrollment.address != session.address:
-            raise HydraError("this wallet does not volunteer yet", remedy="run: hydra-node volunteer start")
+        is_own = enrollment is not None and enrollment.address == session.address
+        if enrollment and not is_own and self._is_enrollment_in_use():
+            remedy = f"first run: hydra-node volunteer stop --wallet {enrollment.wallet}"
+            raise HydraError(f"the wallet {enrollment.wallet} already volunteers on this computer", remedy=remedy)
+        if not (enrollment and is_own and enrollment.trains):
+            min_pay_wei = enrollment.min_pay_wei if enrollment else None
+            Enrollment.of(session, trains=False, min_pay_wei=min_pay_wei).save(self._home)
         if not lasting_password_file(session.config):
-            saved_password.save(enrollment.keyring_entry, onboarding.verified_password(session))
-        command = onboarding.service_command(self._home)
+            saved_password.save(session.wallet_file.address, onboarding.verified_password(session))
+        command = background.command(self._home)
         entry.install(command)
-        session.note(f"the trainer will start at login, through {entry}; to undo that: hydra-node volunteer stop")
+        session.note(f"the daemon will start at login, through {entry}; to undo that: hydra-node volunteer stop")
         if not autostart.has_desktop():
             session.note(
                 f"warning: only a desktop login starts it; on a server, have systemd run: {shell_command(command)}"
@@ -165,19 +208,37 @@ class Volunteer:
             Node(session).block_store().set_quota(int(disk_limit * 1e9) or None)
 
     def status(self) -> VolunteerStatus:
-        """Return what the trainers are doing, or why not. This needs neither a password nor the chain."""
+        """Return what the node and the trainers are doing. This needs neither a password nor the chain."""
+        folder = Node(self._session).folder
+        live = processes(folder).values()
+        serving = next((each for each in live if each.address), None)
         return VolunteerStatus(
+            pid=serving.pid if serving else None,
+            address=serving.address if serving else None,
+            unlocked=serving is not None and serving.unlocked,
+            processes=sorted({each.pid for each in live}),
             trainers=activity.read_all(self._home),
             paused=str(pause.current(self._home) or ""),
             starts_at_login=self._login_entry().exists(),
-            log=folder_of(self._home) / LOG_FILE,
+            log=folder / LOG_FILE,
         )
+
+    def duties(self) -> list[str]:
+        """Return what the wallet has yet to finish, such as "contributor of job 3". This needs no password."""
+        from hydra_node.daemon.duties import DutyList
+
+        session = self._session
+        pending = DutyList(Node(session).folder, session.reader, session.address).pending()
+        return [f"{duty.role} of job {duty.job}" for duty in pending]
 
     def earnings(self) -> list[Earning]:
         """Return what the keystore's wallets have earned by training, newest job first. This needs no password."""
         history = self._session.reader.history
         history.refresh()
         return earnings_of(history, self._session.wallet_names(), activity.read_all(self._home))
+
+    def _is_enrollment_in_use(self) -> bool:
+        return background.enrolled_pid(self._home) is not None or self._login_entry().exists()
 
     def _login_entry(self) -> autostart.LoginEntry:
         # Each home has its own, so that trying out another network leaves the first one's in place.

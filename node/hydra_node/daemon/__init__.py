@@ -1,16 +1,17 @@
-"""Training on a computer whose owner also uses it.
+"""The background process of a wallet's node. It performs the wallet's duties, and trains if it is enrolled to.
 
-Every trainer has a `governor`, which applies the owner's `limits` and `pause`, and publishes the trainer's `activity`.
-`handle.Volunteer` sets up a trainer that needs no attention, and `__main__` is that trainer's process.
+Start with `background`, which starts and stops the process, and `__main__`, which is the process. `duties` reveals
+data, claims rewards and fetches results. `onboarding` stakes, and saves the `enrollment` that allows training.
 
-They meet in the directory `volunteer` of the client's home, so each works whether or not the others are running.
+Every trainer, also one in the foreground, has a `governor`. It applies the owner's limits and `pause`, and publishes
+the trainer's `activity`. These are files, so each side works whether or not the other is running.
 """
 
 from pathlib import Path
 
-LOG_FILE = "volunteer.log"
+LOG_FILE = "daemon.log"  # in the node's data directory
 
 
 def folder_of(home: Path) -> Path:
-    """Return the directory of the pause, the trainers' reports, and the volunteer's enrollment and log."""
+    """Return the directory of the pause, the trainers' reports, the enrollment and the enrolled daemon's record."""
     return home / "volunteer"

@@ -1,7 +1,8 @@
-"""The volunteer's process, which takes job after job: `python -m hydra_node.daemon HOME`.
+"""The daemon's process: `python -m hydra_node.daemon HOME MODE`.
 
-At login it has no terminal, perhaps no network yet, and nobody to restart it. So it keeps its own log, tries again
-after a failure, and publishes the reason for `volunteer status`.
+An enrolled daemon may start at login, with no terminal, perhaps no network yet, and nobody to restart it. So it tries
+again after a failure, and publishes the reason for `volunteer status`. In the other modes, a command waits for the
+start and reports a failure.
 """
 
 import argparse
@@ -14,6 +15,7 @@ import threading
 import time
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
+from functools import partial
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
 
@@ -22,72 +24,88 @@ from msgspec.structs import replace
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
-from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_password, training
+from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_password
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
+from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.limits import Limits, LimitSource, apply_priority
 from hydra_node.errors import HydraError
-from hydra_node.events import Event, Notice, Topic
+from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
-from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.session.config import STANDARD_INPUT, Config
+from hydra_node.session.config import STANDARD_INPUT, Config, current
 from hydra_node.session.node import Node
+from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
-from hydra_node.system import allocator, processes, supervisor, terminal
+from hydra_node.system import allocator, filesystem, processes, supervisor, terminal
 
 RETRY_SECONDS = 30.0
 STOP_POLL_SECONDS = 0.5
 
-_log = logging.getLogger("hydra_node.volunteer")
+_log = logging.getLogger("hydra_node.daemon")
 
 
 @dataclass(frozen=True)
 class Service:
-    """Trains as the `enrollment` of `home` allows."""
+    """The enrolled daemon, which serves and trains as the `enrollment` of `home` allows."""
 
     home: Path
     enrollment: Enrollment
 
     def run(self, password_file: Path | None) -> None:
-        """Train until interrupted. Without any password file, the password comes from the keyring."""
+        """Run until interrupted. Without any password file, the password comes from the keyring."""
         try:
-            apply_priority(self.home)
+            if self.enrollment.trains:
+                apply_priority(self.home)
             file = password_file or Config.load(home=self.home).password_file
             password = read_password(file) if file else saved_password.load(self.enrollment.keyring_entry)
         except HydraError as error:  # trying again could open the keyring's dialog over and over
             self._publish(State.STOPPED, str(error))
             return
         while True:
-            try:
-                self._train(password)
-            except DirectoryBusyError as error:  # the owner has started another trainer with this wallet
-                _log.warning("%s", error)
-                return
-            except CancelledError:  # by `node stop`
-                return
-            except Exception as error:  # noqa: BLE001  it is logged and published
-                _log.exception("the trainer failed")
-                self._wait_after(error)
+            with contextlib.ExitStack() as running:
+                try:
+                    self._start(password, running).wait()
+                except CancelledError:  # by a request to stop the node
+                    return
+                except DirectoryBusyError as error:  # the owner runs another trainer, whose report must stay
+                    _log.warning("%s", error)
+                    _wait_to_retry()
+                except Exception as error:  # noqa: BLE001  it is logged and published
+                    _log.exception("the daemon failed, and will try again")
+                    self._wait_after(error)
 
-    def _train(self, password: Password) -> None:
+    def _start(self, password: Password, running: contextlib.ExitStack) -> Operation[None]:
+        """Start the work that the enrollment allows, until `running` closes, and return the part to wait for."""
         enrollment = self.enrollment
         config = Config.load(home=self.home, wallet=enrollment.wallet)
-        session = Session(config, self.on_event, lambda _question: False, background, password)
+        session = _open_session(config, self.on_event, password)
         reader = session.reader  # this reports an unreachable chain, for which a daemon would wait in silence
         if reader.escrow.address != enrollment.escrow:  # a link joined since must not spend this wallet's ether
             raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")
+        session.unlock()  # a daemon with an outdated password must not replace one that can reveal data
+        node = Node(session)
+        background.stop(node.folder, lambda each: each.until_idle)
+        if not enrollment.trains:
+            self._publish(State.STOPPED, NOT_RUNNING)  # in place of an earlier failure
+            return running.enter_context(background.serve(session))
+
+        from hydra_node.daemon import training  # a daemon that only serves is spared the trainer's libraries
+        from hydra_node.roles.trainer.options import TrainerOptions
+
         self.review_audits(reader)
-        folder = Node(session).folder / "training"
         # It never adds stake. A faulty machine would otherwise lose one top-up after another, with nobody watching.
-        options = TrainerOptions(folder, stake=0, min_pay=enrollment.min_pay_wei, follow=True)
+        options = TrainerOptions(node.folder / "training", stake=0, min_pay=enrollment.min_pay_wei, follow=True)
         limits = LimitSource(self.home, defaults=Limits.for_volunteer())
-        training.launch(session, session.connect(signing=True, daemon=True), options, limits).wait()
+        client = session.connect(signing=True, daemon=True)
+        trainer = running.enter_context(training.launch(session, client, options, limits))
+        # This stands by while the trainer runs the node, and continues the duties if the trainer fails.
+        running.enter_context(session.start(partial(node.serve, client, relays=False)))
+        return trainer
 
     def on_event(self, event: Event) -> None:
         """Log one of the trainer's events, and pause after a failed audit."""
-        if event.message:
-            _log.info("%s", event)
+        _log_event(event)
         if isinstance(event, Notice) and event.topic in (Topic.EXPELLED, Topic.BANNED):
             self._pause_after_audit(event.job)
 
@@ -107,9 +125,9 @@ class Service:
             noted.touch()
 
     def _wait_after(self, error: Exception) -> None:
-        self._publish(State.WAITING, str(error))
+        self._publish(State.WAITING if self.enrollment.trains else State.STOPPED, str(error))
         try:
-            supervisor.poll(lambda: False, RETRY_SECONDS)  # one long sleep would delay a request to stop
+            _wait_to_retry()
         except KeyboardInterrupt:
             self._publish(State.STOPPED, NOT_RUNNING)
             raise
@@ -121,13 +139,31 @@ class Service:
 
 
 def main() -> None:
-    """Run the volunteer of a home, unless it already runs."""
+    """Run the daemon."""
     terminal.prepare_streams()
     parser = argparse.ArgumentParser(description=main.__doc__)
     parser.add_argument("home", type=Path)
+    parser.add_argument("mode", type=Mode, choices=list(Mode))
     parser.add_argument("--password-on-stdin", dest="password_file", action="store_const", const=STANDARD_INPUT)
     arguments = parser.parse_args()
     home = arguments.home.absolute()
+    _prepare_process()
+    try:
+        with contextlib.suppress(KeyboardInterrupt, CancelledError):
+            if arguments.mode is Mode.ENROLLED:
+                _run_enrolled(home, arguments.password_file)
+            else:
+                password = arguments.password_file and read_password(arguments.password_file)
+                session = _open_session(Config.load(home=home), _log_event, password)
+                background.serve(session, arguments.mode).wait()
+    except HydraError as error:
+        _log.error("%s", error)
+        sys.exit(str(error))  # the command that waits for the start quotes this
+    # The interpreter would wait for a thread that is blocked on an endpoint. All work in threads is crash-safe.
+    os._exit(0)
+
+
+def _run_enrolled(home: Path, password_file: Path | None) -> None:
     enrollment = Enrollment.load(home)
     if enrollment is None:
         sys.exit(f"{home} has no volunteer; run: hydra-node volunteer start")
@@ -138,15 +174,32 @@ def main() -> None:
         only_one = FileLock(folder / "volunteer.lock").acquire(timeout=0)
     except Timeout:
         sys.exit("the volunteer is already running")
-    with only_one, register(folder, Rank.SERVICE) as me, contextlib.suppress(KeyboardInterrupt):
-        _prepare_process(folder / LOG_FILE)
+    # It registers with the home as well as with its node, so that it can be stopped before it has reached a chain.
+    with only_one, register(folder, Rank.SERVICE) as me:
         threading.Thread(target=_interrupt_on_request, args=(me,), daemon=True).start()
-        Service(home, enrollment).run(arguments.password_file)
-    # The interpreter would wait for a thread that is blocked on an endpoint. All work in threads is crash-safe.
-    os._exit(0)
+        Service(home, enrollment).run(password_file)
 
 
-def _prepare_process(log: Path) -> None:
+def _open_session(config: Config, report: Listener, password: Password | None) -> Session:
+    """Return a session that declines every question, and log to its node's data directory from now on."""
+    session = Session(config, report, lambda _question: False, background, password)
+    log = filesystem.private_directory(Node(session).folder) / LOG_FILE
+    handler = RotatingFileHandler(log, maxBytes=supervisor.MAX_LOG_BYTES, backupCount=1, encoding="utf-8", delay=True)
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler])
+    logging.getLogger("hydra_node").setLevel((current(config.home).get("log") or "info").upper())
+    return session
+
+
+def _log_event(event: Event) -> None:
+    if event.message:
+        _log.info("%s", event)
+
+
+def _wait_to_retry() -> None:
+    supervisor.poll(lambda: False, RETRY_SECONDS)  # one long sleep would delay a request to stop
+
+
+def _prepare_process() -> None:
     allocator.retain_freed_memory()
     processes.protect_descendants()
     withhold_from_descendants()
@@ -154,9 +207,6 @@ def _prepare_process(log: Path) -> None:
     if sys.platform == "linux":
         with contextlib.suppress(PermissionError):  # it already leads a session or a group
             os.setsid()  # so that `priority.lower` can lower a whole session
-    handler = RotatingFileHandler(log, maxBytes=supervisor.MAX_LOG_BYTES, backupCount=1, encoding="utf-8")
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler])
-    _log.setLevel(logging.INFO)
 
 
 def _interrupt_on_request(me: Registration) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from functools import cached_property
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
@@ -123,8 +123,8 @@ class Duties:
         self.idle = False
         self.delayed_at = 0.0
 
-    async def run(self, on_poll: Callable[[Self], None] = lambda _: None) -> None:
-        """Poll the chain and start each due duty, until canceled. `on_poll` can watch the attributes."""
+    async def run(self, on_idle: Callable[[], None] = lambda: None) -> None:
+        """Poll the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
         tasks = TaskOwner()
         running: dict[Duty, asyncio.Task[None]] = {}
         try:
@@ -134,7 +134,8 @@ class Duties:
                 for duty in await self._poll():
                     if duty not in running:
                         running[duty] = tasks.start(self._attempt(duty))
-                on_poll(self)
+                if is_finished(self, self._client, self._config.rpc):
+                    on_idle()
         finally:
             await tasks.close()
 

@@ -1,4 +1,4 @@
-"""How a volunteer was started, saved for the process that starts at login without options or variables."""
+"""What the owner has allowed the daemon to do, saved because a start at login has no options or variables."""
 
 from dataclasses import fields, replace
 from pathlib import Path
@@ -20,19 +20,34 @@ class Enrollment(msgspec.Struct, frozen=True, kw_only=True):
     """The wallet that volunteers, and its options.
 
     Attributes:
+        trains: Whether the owner has agreed to train. Otherwise, the daemon only serves.
         address: The wallet's address on this network.
         keyring_entry: The address in the wallet's file, under which its password is saved for all networks.
-        escrow: The address of that contract, by which `start` and the trainer notice a change of network.
-        min_pay_wei: As `min_pay` in `TrainerOptions`.
+        escrow: The escrow contract's address, by which the daemon notices a change of network.
+        min_pay_wei: The lowest hourly pay for which to take a job, or None for the default.
         variables: The settings that were not from the configuration file, as environment variables.
     """
 
     wallet: str
+    trains: bool
     address: str
     keyring_entry: str
     escrow: str
     min_pay_wei: int | None
     variables: dict[str, str]
+
+    @classmethod
+    def of(cls, session: Session, *, trains: bool, min_pay_wei: int | None = None) -> Self:
+        """Return an enrollment for the session's wallet, network and settings."""
+        return cls(
+            wallet=session.wallet_name,
+            trains=trains,
+            address=session.address,
+            keyring_entry=session.wallet_file.address,
+            escrow=session.reader.escrow.address,
+            min_pay_wei=min_pay_wei,
+            variables=unsaved_settings(session),
+        )
 
     @classmethod
     def load(cls, home: Path) -> Self | None:

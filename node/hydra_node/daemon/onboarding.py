@@ -1,15 +1,16 @@
-"""From a join link to a trainer in the background. Each stage skips what an earlier run has done."""
+"""`volunteer start`: from a join link to a running daemon. Each stage skips what an earlier run has done."""
 
 import contextlib
-import os
 import time
-from pathlib import Path
+
+from msgspec.structs import replace
 
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.transactions import funding_remedy
-from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
+from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
-from hydra_node.daemon.enrollment import Enrollment, lasting_password_file, unsaved_settings
+from hydra_node.daemon.background import Mode
+from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import AwaitingFunds, Busy, Staked, VolunteerStarted
@@ -17,20 +18,17 @@ from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.account import Amount, positive_amount
-from hydra_node.session.node import Node
-from hydra_node.session.registry import Rank, processes
+from hydra_node.session.node import CANNOT_SIGN, Node, served_by
+from hydra_node.session.registry import Rank, find_daemon, processes
 from hydra_node.session.session import Session
-from hydra_node.system import supervisor
-from hydra_node.system.processes import python_command
 from hydra_node.system.sandbox import confinement
 
 USUAL_STAKES = 10
 """The most that is staked by default. A job may ask for several usual stakes, and holds them while the next begins."""
 FUNDS_POLL_SECONDS = 3.0
-START_SECONDS = 300.0  # at low priority, on a computer that may be busy
 
 
-def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount, at_login: bool) -> int:
+def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount, at_login: bool) -> int:
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
@@ -46,26 +44,25 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
     wallet = session.wallets.require(session.wallet_name)
     session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")
 
-    pid = next((each.pid for each in processes(folder_of(home)).values()), None)
+    pid = background.enrolled_pid(home)
     _require_no_other_trainer(session, pid)
+    _require_same_duties(Node(session), served_by(session.reader) | {"account": session.address})
     staked = _stake(session, stake)
 
-    enrollment = Enrollment(
-        wallet=wallet.name,
-        address=session.address,
-        keyring_entry=wallet.address,
-        escrow=session.reader.escrow.address,
-        min_pay_wei=least_pay,
-        variables=unsaved_settings(session),
-    )
-    if pid is None or enrollment != Enrollment.load(home):
+    earlier = Enrollment.load(home)
+    enrollment = Enrollment.of(session, trains=True, min_pay_wei=least_pay)
+    if pid is None or enrollment != earlier:
         password = verified_password(session)
         if at_login and not lasting_password_file(session.config):
             _save_for_login(session, password)
+        if earlier and (pid or at_login) and (earlier.address, earlier.escrow) != (session.address, enrollment.escrow):
+            background.warn_unattended(session, earlier.wallet)
         session.report(Busy("starting the trainer"))
-        background.stop(folder_of(home), background.STOP_SECONDS)
-        enrollment.save(home)
-        pid = _launch(session, password)
+        with background.warning_if_lost(session):
+            background.stop(folder_of(home))
+            background.stop(Node(session).folder, lambda each: each.rank is Rank.SERVICE)
+            enrollment.save(home)
+            pid = _launch(session, password)
 
     text = "this computer now takes jobs in the background; see: hydra-node volunteer status"
     if paused := pause.current(home):
@@ -74,9 +71,28 @@ def start(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amou
     return pid
 
 
-def service_command(home: Path) -> list[str]:
-    """Return the command line of the volunteer's process."""
-    return python_command("-m", "hydra_node.daemon", str(home))
+def start_serving(session: Session) -> int:
+    """Replace the wallet's daemon by one that only serves, and return its process ID. See `Volunteer.start`."""
+    home = session.config.home
+    node = Node(session)
+    # A wrong password or endpoint must fail before the running daemon is stopped.
+    if background.signs(session):
+        session.given_password = verified_password(session)
+    client = session.connect(signing=background.signs(session)) if session.has_network else None
+    _require_same_duties(node, served_by(client))
+
+    with background.warning_if_lost(session):
+        earlier = Enrollment.load(home)
+        if earlier and earlier.wallet == session.wallet_name:
+            replace(earlier, trains=False).save(home)  # first, so that not even a login after a crash trains
+            if background.stop(folder_of(home)) and earlier.trains:
+                session.note("this computer no longer trains; its stake stays in place")
+        background.stop(node.folder, lambda each: each.rank is Rank.SERVICE)
+        record = background.ensure_running(session, Mode.SERVE)
+    caveat = "" if record.unlocked else f"; {CANNOT_SIGN}"
+    text = f"the node runs as process {record.pid}, and does not train{caveat}; see: {node.status_command}"
+    session.report(VolunteerStarted(text, record.pid, stake_wei=0))
+    return record.pid
 
 
 def verified_password(session: Session) -> Password:
@@ -183,29 +199,30 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
 def _require_no_other_trainer(session: Session, volunteer: int | None) -> None:
     for each in processes(Node(session).folder).values():
         if each.rank is Rank.EXCLUSIVE and each.pid != volunteer:
-            remedy = f"choose another --wallet, or run: hydra-node node stop --wallet {session.wallet_name}"
+            remedy = f"choose another --wallet, or run: hydra-node volunteer stop --wallet {session.wallet_name}"
             raise HydraError(f"process {each.pid} already works with this wallet", remedy=remedy)
 
 
+def _require_same_duties(node: Node, serves: dict[str, str]) -> None:
+    """Refuse to replace a daemon by one that `serves` another network or account, and so would drop its duties."""
+    running = find_daemon(node.folder)
+    if running and not running.serves.items() <= serves.items():
+        raise HydraError(
+            f"process {running.pid} uses {node.folder} for another network or wallet",
+            remedy=f"choose another --data-dir, or stop it with `volunteer stop`; see: {node.status_command}",
+        )
+
+
 def _launch(session: Session, password: Password) -> int:
-    """Start the volunteer's process, and return its ID once it has reported. Raises ProcessFailedError."""
+    """Start the enrolled daemon, and return its process ID once its trainer has reported. Raises ProcessFailedError."""
     home = session.config.home
-    # It takes its settings from the enrollment, as it will at login.
-    withheld = {PASSWORD_VARIABLE, *session.config.environment()}
-    environment = {name: value for name, value in os.environ.items() if name not in withheld}
-    child = supervisor.start(
-        "the volunteer's trainer",
-        [*service_command(home), "--password-on-stdin"],
-        folder_of(home) / "start.log",
-        environment=environment,
-        secret=password.encode() + b"\r\n",  # the reader strips exactly this ending
-    )
+    child = background.spawn(session, Mode.ENROLLED, password)
 
     def first_report() -> activity.Activity | None:
         return next((each for each in activity.read_all(home) if each.pid == child.identity.pid), None)
 
-    report = child.wait_until_ready(first_report, START_SECONDS)
+    report = child.wait_until_ready(first_report, background.START_SECONDS)
     if report.limits is None:  # it has failed before it began to apply them
         child.stop()
-        raise HydraError(f"the trainer did not start: {report.detail}", remedy=f"see {folder_of(home) / LOG_FILE}")
+        raise HydraError(f"the trainer did not start: {report.detail}", remedy=f"see {Node(session).folder / LOG_FILE}")
     return report.pid

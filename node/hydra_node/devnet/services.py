@@ -77,7 +77,7 @@ def environment_for(home: Path) -> dict[str, str]:
 
 def peer(directory: Path) -> Service:
     """Return the bootstrap peer of the devnet in `directory`. Its address is a multiaddr."""
-    start = ("hydra_node", "node", "start", "--foreground", "--locked")
+    start = ("hydra_node", "volunteer", "start", "--no-train", "--foreground")
     return Service(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
 
 

@@ -111,6 +111,6 @@ class Candidate:
     def _busy(self) -> DirectoryBusyError:
         return DirectoryBusyError(
             f"another process runs a node in {self._folder}",
-            remedy=f"see: hydra-node node status --data-dir {terminal.quote(self._folder)}; "
+            remedy=f"see: hydra-node volunteer status --data-dir {terminal.quote(self._folder)}; "
             "stop it, or choose another --data-dir",
         )

@@ -30,6 +30,9 @@ if TYPE_CHECKING:
     from hydra_node.p2p.node.peer import PeerOptions
 
 
+CANNOT_SIGN = "without a wallet and a network, it neither reveals data nor claims rewards"
+
+
 @dataclass(frozen=True)
 class Node:
     """The node of a session's wallet. A method that is given a chain `client` also discovers peers on chain."""
@@ -52,7 +55,9 @@ class Node:
     def status_command(self) -> str:
         """The command that shows the node in this data directory."""
         folder = ["--data-dir", str(self.folder)] if self.session.config.data_dir else []
-        return terminal.shell_command(["hydra-node", "node", "status", "--wallet", self.session.wallet_name, *folder])
+        return terminal.shell_command(
+            ["hydra-node", "volunteer", "status", "--wallet", self.session.wallet_name, *folder]
+        )
 
     def block_store(self) -> BlockStore:
         from hydra_node.ipfs.blockstore.store import BlockStore
@@ -86,10 +91,8 @@ class Node:
         """Yield a guest, and run the node whenever no other process does. The caller handles `jobs` itself."""
         with self._register(Rank.COMMAND, client) as me:
             me.update(attending=jobs)
-            async with (
-                Candidate(self.folder, me, partial(self.running, client)).run_election(),
-                self.guest(client) as host,
-            ):
+            candidate = Candidate(self.folder, me, partial(self.running, client))
+            async with candidate.run_election(), self.guest(client) as host:
                 yield host
 
     @contextlib.asynccontextmanager
@@ -136,9 +139,13 @@ class Node:
                 await tasks.close()
 
     async def serve(
-        self, client: ChainClient | None, options: PeerOptions, report: Listener, *, until_idle: bool
+        self, client: ChainClient | None, report: Listener, *, relays: bool, until_idle: bool = False
     ) -> None:
-        """Run the node whenever no trainer or validator does, for ever or `until_idle`."""
+        """Be the daemon: run the node whenever no trainer or validator does, until canceled or `until_idle`."""
+        from hydra_node.p2p.node.peer import PeerOptions
+
+        options = PeerOptions(relay_limit=2e6 if relays else 0)
+        caveat = "" if client and client.sender else f"; {CANNOT_SIGN}"
         finished = asyncio.Event()
 
         def on_idle() -> None:
@@ -148,7 +155,7 @@ class Node:
         @contextlib.asynccontextmanager
         async def run_node() -> AsyncIterator[Host]:
             async with self.running(client, options, on_idle=on_idle) as host:
-                report(Serving(f"serving at {host.address}", str(host.address), str(self.folder)))
+                report(Serving(f"serving at {host.address}{caveat}", str(host.address), str(self.folder)))
                 yield host
 
         with self._register(Rank.SERVICE, client) as me:
@@ -164,12 +171,8 @@ class Node:
         report(InBackground(text, record.pid, job=job, submission=submission))
 
     def _register(self, rank: Rank, client: ChainClient | None) -> contextlib.AbstractContextManager[Registration]:
-        if client is None:
-            return register(self.folder, rank)
-        network = f"{client.deployment.chain_id}:{client.escrow.address}"
-        if client.sender is None:
-            return register(self.folder, rank, network=network)
-        return register(self.folder, rank, unlocked=True, network=network, account=client.address)
+        unlocked = client is not None and client.sender is not None
+        return register(self.folder, rank, unlocked=unlocked, **served_by(client))
 
     def _with(self, **settings: Any) -> Node:
         return Node(replace(self.session, config=replace(self.session.config, **settings)))
@@ -211,3 +214,13 @@ class Node:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
                 await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
             yield host
+
+
+def served_by(client: ChainClient | None) -> dict[str, str]:
+    """Return the network and the account of a chain connection, for `ProcessRecord.serves`."""
+    if client is None:
+        return {}
+    serves = {"network": f"{client.deployment.chain_id}:{client.escrow.address}"}
+    if client.sender is not None:
+        serves["account"] = client.address
+    return serves

@@ -60,7 +60,7 @@ class Operation(Generic[T]):
 
         Raises:
             TimeoutError: It still runs after `timeout` seconds, and goes on.
-            concurrent.futures.CancelledError: It was canceled, here or by `hydra-node node stop`.
+            concurrent.futures.CancelledError: It was canceled, here or by `hydra-node volunteer stop`.
         """
         with self._canceled_by_interrupt():
             self._until(lambda: self.is_done, timeout)

@@ -10,7 +10,7 @@ The directory has mode 0700, and no password or key passes through it.
 import contextlib
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import IntEnum
 from pathlib import Path
 
@@ -25,7 +25,7 @@ class Rank(IntEnum):
     """The claim of a process to run the node. It yields the node to any higher rank."""
 
     COMMAND = 0
-    SERVICE = 1
+    SERVICE = 1  # the daemon
     EXCLUSIVE = 2  # needs the peer key itself, such as a trainer
 
 
@@ -80,7 +80,7 @@ def register(folder: Path, rank: Rank, *, unlocked: bool = False, **serves: str)
             # One process runs the node for all. That of another chain would reveal nothing, and a bond would be lost.
             for other in processes(folder).values():
                 if any(other.serves.get(name, value) != value for name, value in serves.items()):
-                    status = terminal.shell_command(["hydra-node", "node", "status", "--data-dir", folder])
+                    status = terminal.shell_command(["hydra-node", "volunteer", "status", "--data-dir", folder])
                     raise DirectoryBusyError(
                         f"process {other.pid} uses {folder} for another network or wallet",
                         remedy=f"choose another --data-dir, or see: {status}",
@@ -106,16 +106,16 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
 
 
 def find_daemon(folder: Path) -> ProcessRecord | None:
-    """Return the record of the `node start` process of a data directory, once its node serves peers."""
+    """Return the record of a data directory's daemon, once its node serves peers."""
     live = processes(folder).values()
     if not any(each.address for each in live):
         return None
     return next((each for each in live if each.rank is Rank.SERVICE), None)
 
 
-def request_stop(folder: Path, *, only_on_demand: bool = False) -> set[str]:
-    """Ask every live process to exit as on Ctrl-C, and return their IDs."""
-    asked = {name for name, each in processes(folder).items() if each.until_idle or not only_on_demand}
+def request_stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _: True) -> set[str]:
+    """Ask the live processes that `which` selects to exit as on Ctrl-C, and return their IDs."""
+    asked = {name for name, each in processes(folder).items() if which(each)}
     for name in asked:
         (folder / "control" / f"{name}.stop").touch()
     return asked

@@ -295,7 +295,7 @@ def test_only_an_endpoint_that_has_worked_is_waited_for(world: World, monkeypatc
         ("hydra_validator", ("run", "--stake=1000 HYDRA"), "staked"),
         ("hydra_node", ("stake-and-train", "--stake=100 HYDRA"), "waiting"),
         ("hydra_node", ("gateway", "--web=127.0.0.1:0"), "gateway"),
-        ("hydra_node", ("node", "start", "--foreground"), "serving"),
+        ("hydra_node", ("volunteer", "start", "--no-train", "--foreground"), "serving"),
         ("hydra_node", ("dashboard", "--web=127.0.0.1:0"), "dashboard"),
     ],
 )

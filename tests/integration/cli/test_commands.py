@@ -434,7 +434,7 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     assert created.returncode == 0, created.stderr
     events = [json.loads(line) for line in created.stdout.splitlines()]
     assert [event["event"] for event in events] == ["campaign_created", "in_background"]
-    assert hydra("node", "stop").returncode == 0
+    assert hydra("volunteer", "stop").returncode == 0
     number = str(events[0]["campaign"])
     fields = last_line(hydra("job", "show", number, "--json").stdout)
     assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "forming"
@@ -461,7 +461,7 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
 def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_path: Path) -> None:
     dataset = stored_digits(home / "nodes" / "me", scale=1)
     created = hydra("job", "create", "--model=cnn", "--data", dataset, "--reward", "800 HYDRA", "--no-wait", "--yes")
-    assert created.returncode == 0 and hydra("node", "stop").returncode == 0, created.stderr
+    assert created.returncode == 0 and hydra("volunteer", "stop").returncode == 0, created.stderr
     warning, output = created.stdout.partition("scaled ")[2].split("\n", 1)
     assert "pixels range from 0 to 16, but the model expects 0 to 1" in warning and "--scale" in warning
     assert "is open" in output
@@ -474,7 +474,7 @@ def test_pixel_scale_warning_precedes_payment(home: Path, hydra: Command, tmp_pa
 
 UNUSABLE = {
     "wallet": ["wallet", "new", "ada", "--keystore"],
-    "node": ["node", "start", "--foreground", "--locked", "--data-dir"],
+    "node": ["volunteer", "start", "--no-train", "--foreground", "--data-dir"],
 }
 
 

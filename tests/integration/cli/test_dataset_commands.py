@@ -93,7 +93,7 @@ def test_created_dataset_is_served_to_peers(tmp_path: Path) -> None:
     assert run_json(ours, "data", "list") == [
         {"event": "content", "items": [{"cid": added["cid"], "state": "whole", "tag": ""}]}
     ]
-    command = [sys.executable, "-m", "hydra_node", "node", "start", "--foreground", "--locked", "--json"]
+    command = [sys.executable, "-m", "hydra_node", "volunteer", "start", "--no-train", "--foreground", "--json"]
     with subprocess.Popen(command, env={**os.environ, "HYDRA_HOME": str(ours)}, stdout=subprocess.PIPE) as node:
         try:
             assert node.stdout is not None

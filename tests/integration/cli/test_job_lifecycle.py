@@ -57,7 +57,7 @@ def test_job_settles_if_the_validator_starts_last(home: Path, hydra: Command, cr
 def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
     created = hydra(*create, "--request-id", "canceled", "--no-wait", "--yes", "--json", timeout=180)
     *_, replicated, last = map(json.loads, created.stdout.splitlines())
-    assert replicated["event"] == "replicated" and hydra("node", "stop").returncode == 0
+    assert replicated["event"] == "replicated" and hydra("volunteer", "stop").returncode == 0
     job = last["job"]
     for name in ("me", "vera"):
         client = client_of(home, name)

@@ -5,7 +5,6 @@ import json
 import os
 import random
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,6 +15,7 @@ import pytest
 from hydra_node.chain.bindings.events import JobEnded, TrainerJoined
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
+from hydra_node.daemon import background
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.runner.disk import usage
 from hydra_node.session.registry import processes
@@ -42,7 +42,7 @@ def create(home: Path) -> Iterator[tuple[str, ...]]:
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
         yield "job", "create", "--model=cnn", "--data", dataset, *options
     for name in ("me", "tom"):
-        run_in(home, "node", "stop", "--wallet", name)
+        run_in(home, "volunteer", "stop", "--wallet", name)
 
 
 def open_job(hydra: Command, *arguments: str) -> tuple[int, int]:
@@ -53,15 +53,20 @@ def open_job(hydra: Command, *arguments: str) -> tuple[int, int]:
     return event["job"], event["pid"]
 
 
+def finish_duties(home: Path, wallet: str, timeout: float) -> None:
+    environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_WALLET": wallet, "HYDRA_PASSWORD": PASSWORD}
+    subprocess.run(background.command(home, background.Mode.ON_DEMAND), env=environment, timeout=timeout, check=True)
+
+
 def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     home: Path, hydra: Command, create: tuple[str, ...], tmp_path: Path
 ) -> None:
     (first, pid), (second, same) = (open_job(hydra, *create, "--steps", steps) for steps in ("4", "6"))
     node = psutil.Process(pid)
     assert pid == same and PASSWORD not in str([node.cmdline(), node.environ()])
-    status = json.loads(hydra("node", "status", "--json").stdout)
+    status = json.loads(hydra("volunteer", "status", "--json").stdout.splitlines()[0])
     assert status["pid"] == pid and status["duties"] == [f"sponsor of job {job}" for job in (first, second)]
-    assert hydra("node", "stop").returncode == 0 and not processes(home / "nodes" / "me")
+    assert hydra("volunteer", "stop").returncode == 0 and not processes(home / "nodes" / "me")
 
     assert hydra("data", "limit", str(QUOTA_GB), "--wallet", "tom").returncode == 0
     store, events, peak = BlockStore(home / "nodes" / "tom" / "store"), [], 0
@@ -79,12 +84,11 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     assert usage(store) < peak / 10 and peak <= QUOTA_GB * 1e9
 
     # The sponsor's node pins both models and then has no duty left.
-    returned = hydra("node", "start", "--foreground", "--locked", "--until-idle", timeout=200)
-    assert returned.returncode == 0, returned.stderr
+    finish_duties(home, "me", timeout=200)
     for job in (first, second):
         exported = hydra("job", "export", str(job), "--out", str(tmp_path / str(job)), "--json", timeout=200)
         assert exported.returncode == 0 and list((tmp_path / str(job)).glob("*.safetensors")), exported.stderr
-    assert PASSWORD not in Path(status["background_log"]).read_text()
+    assert PASSWORD not in Path(status["log"]).read_text()
 
 
 def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, create: tuple[str, ...]) -> None:
@@ -100,9 +104,7 @@ def test_killed_node_loses_and_doubles_nothing(home: Path, hydra: Command, creat
             time.sleep(rng.uniform(0, 5))  # the moment of the fault
     with started(home, *FOLLOW):
         asyncio.run(wait_for_event(client.history, lambda it: it.find(JobEnded, job_id=job), "the job's end", 400))
-    command = [sys.executable, "-m", "hydra_node", "node", "start", "--foreground", "--wallet", "tom", "--until-idle"]
-    environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD}
-    subprocess.run(command, env=environment, timeout=120, check=True, stdout=subprocess.DEVNULL)
+    finish_duties(home, "tom", timeout=120)
 
     client.history.refresh()
     shown = json.loads(hydra("job", "show", str(job), "--json").stdout)

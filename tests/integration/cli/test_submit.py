@@ -64,7 +64,7 @@ def test_interrupt_before_reveal_exits_promptly_and_resumes(
         events = until(contributor.stdout, "in_background")
         assert [event["event"] for event in events] == ["resumed", "reveal_due", "revealed", "in_background"]
         assert contributor.wait(30) == 0
-    assert hydra("node", "stop").returncode == 0
+    assert hydra("volunteer", "stop").returncode == 0
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
     assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(submission, "revealed", 50)]
 
@@ -75,16 +75,16 @@ def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign:
     with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
         due = until(contributor.stdout, "reveal_due")[-1]
     advance_time(home, due["reveal_from_at"])
-    node = hydra("node", "start", "--wallet", "me")
+    node = hydra("volunteer", "start", "--no-train", "--wallet", "me")
     assert node.returncode == 0
     try:
-        assert "see: hydra-node node status --wallet me" in node.stdout
+        assert "see: hydra-node volunteer status --wallet me" in node.stdout
         history = client_of(home, "me").history
         asyncio.run(
             wait_for_event(history, lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60)
         )
     finally:
-        assert hydra("node", "stop").returncode == 0
+        assert hydra("volunteer", "stop").returncode == 0
 
 
 def test_missed_reveal_reports_forfeited_bond_without_resubmitting(

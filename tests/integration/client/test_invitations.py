@@ -24,7 +24,7 @@ VALIDATORS = ("validator-a", "validator-b")
 @pytest.fixture
 def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, grace_seconds=WINDOW)
-    background.stop(tmp_path / "sponsor" / "data", timeout=60)
+    background.stop(tmp_path / "sponsor" / "data")
 
 
 def client_of(world: World, name: str, peer: Host, heard: list[events.Event]) -> Client:

@@ -47,7 +47,7 @@ def homes(tmp_path: Path) -> Iterator[list[Path]]:
     yield folders
     for home in folders:
         for node in home.glob("nodes/*"):
-            background.stop(node, timeout=60)
+            background.stop(node)
         Client(Config(home=home)).devnet.down()
 
 
@@ -69,7 +69,7 @@ def test_a_node_of_another_chain_or_wallet_is_not_relied_on(homes: list[Path], t
     ada, ben = funded(homes[0], "ada"), funded(homes[0], "ben")
     other = Client(Config(home=homes[1])).devnet.up(port=0, user=ada.address)
     node = Node(ada.session)
-    background.start(node, [])
+    ada.volunteer.start(train=False)
     wanted = CampaignRequest(reference=save(tmp_path / "clean.npz", 0, 100), reward=100)
     elsewhere = replace(ada.config, rpc=other.rpc, deployment=other.deployment, bootstrap=[str(other.peer)])
     for config in (elsewhere, replace(ben.config, data_dir=node.folder)):

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from hydra_node import Activity, Client, Config, HydraError, events
-from hydra_node.daemon.onboarding import service_command
+from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnosis
 from hydra_node.session import config
 from hydra_node.system import priority, supervisor
@@ -30,7 +30,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
         client.devnet.up(port=0, trainers=0, share="127.0.0.1", user=client.create_wallet())
         yield client
     finally:
-        client.stop_node()
+        client.volunteer.stop()
         client.devnet.down()
 
 
@@ -117,7 +117,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert " ERROR " not in client.volunteer.status().log.read_text()
 
     assert run_in(home, "volunteer", "stop", "--forget-password", password="a guess").returncode == 2
-    assert not client.volunteer.status().starts_at_login and not client.node_status().running
+    assert not client.volunteer.status().starts_at_login and client.volunteer.status().pid is None
     command(home, "start")  # the keyring still has the password
     command(home, "stop", "--forget-password", password=PASSWORD)
     assert "no wallet password" in run_in(home, "volunteer", "start", password=None).stderr
@@ -168,7 +168,7 @@ def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, mo
     # A login with a password file, before the network is up.
     (home / "password").write_text(PASSWORD)
     config.update({"password_file": str(home / "password"), "rpc": "http://127.0.0.1:9", "priority": "normal"}, home)
-    service = supervisor.start("the volunteer", service_command(home), home / "log")
+    service = supervisor.start("the volunteer", background.command(home), home / "log")
     try:
         reaches(client, "waiting", "127.0.0.1:9")
         config.update({"rpc": client.config.rpc}, home)

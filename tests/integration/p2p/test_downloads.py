@@ -41,7 +41,7 @@ def data_of(size: int, seed: int = 0) -> bytes:
 
 @dataclass
 class Served:
-    """A `hydra-node node start` process and its folder."""
+    """A `hydra-node volunteer start --no-train` process and its folder."""
 
     process: asyncio.subprocess.Process
     folder: Path
@@ -64,10 +64,10 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
     """Run a node that bootstraps from `start` and uploads at most `cap` MB/s."""
     bootstrap = [part for address in start for part in ("--bootstrap", address)]
     arguments = [
-        "node",
+        "volunteer",
         "start",
+        "--no-train",
         "--foreground",
-        "--locked",
         "--json",
         "--data-dir",
         str(folder),

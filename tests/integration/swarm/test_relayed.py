@@ -58,7 +58,7 @@ async def test_mutually_unreachable_trainers_train_through_a_relay(tmp_path: Pat
             serve = [
                 "-m",
                 "hydra_node",
-                *("node", "start", "--foreground", "--locked"),
+                *("volunteer", "start", "--no-train", "--foreground"),
                 "--listen",
                 "0.0.0.0:0",
                 "--data-dir",

@@ -147,7 +147,7 @@ def test_news_of_an_earlier_job_does_not_hide_the_current_one(tmp_path: Path) ->
 
 def test_a_failed_audit_pauses_until_the_owner_resumes(tmp_path: Path, volunteer: Volunteer) -> None:
     enrollment = Enrollment(
-        wallet="me", address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}
+        wallet="me", trains=True, address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}
     )
     Service(tmp_path, enrollment).on_event(Notice("banned", Topic.BANNED, job=3))
     assert "wrong result in job 3" in volunteer.status().paused
@@ -168,7 +168,9 @@ def test_a_ban_while_the_computer_was_off_pauses_once(tmp_path: Path, volunteer:
     activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, 1, job=3)))
     service = Service(
         tmp_path,
-        Enrollment(wallet="me", address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}),
+        Enrollment(
+            wallet="me", trains=True, address="0x1", keyring_entry="0x1", escrow="0x2", min_pay_wei=None, variables={}
+        ),
     )
     chain = MagicMock()
     chain.training.trainer.return_value.banned = is_banned

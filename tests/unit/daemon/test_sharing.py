@@ -49,7 +49,7 @@ async def test_trainer_takes_the_node_over_and_gives_it_back(tmp_path: Path) -> 
         peer = first.host.peer_id
         async with process(tmp_path, Rank.EXCLUSIVE) as trainer:
             assert trainer.host is not None and trainer.host.peer_id == peer
-            with pytest.raises(DirectoryBusyError, match="node status"):
+            with pytest.raises(DirectoryBusyError, match="volunteer status"):
                 async with process(tmp_path, Rank.EXCLUSIVE):
                     pass
         await eventually(lambda: first.host or second.host)

@@ -107,7 +107,7 @@ def keep(
     """
     client = open_client(output, node)
     client.storage.keep(content, publish=publish)
-    command = f"hydra-node node start --wallet {client.session.wallet_name}"
+    command = f"hydra-node volunteer start --no-train --wallet {client.session.wallet_name}"
     text = f"queued {content}; it is fetched while your node is running: {command}"
     output.event("wanted", text, cid=content)
 
