@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from hydra_node.compute.spec import SgdSpec as SgdSpec
     from hydra_node.daemon.activity import Activity as Activity
     from hydra_node.daemon.earnings import Earning as Earning
-    from hydra_node.daemon.limits import Limits as Limits
     from hydra_node.dashboard.service import run_dashboard as run_dashboard
     from hydra_node.datasets.readers import ReadOptions as ReadOptions
     from hydra_node.errors import HydraError as HydraError
@@ -71,6 +70,7 @@ if TYPE_CHECKING:
     from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
     from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions
     from hydra_node.session.config import Config as Config
+    from hydra_node.session.limits import Limits as Limits
     from hydra_node.session.operation import Operation as Operation
     from hydra_node.swarm.huggingface import train as train
     from hydra_node.swarm.job import SwarmJob as SwarmJob
@@ -97,7 +97,7 @@ _MODULES = {
     "Job": "client.jobs",
     "JobRequest": "roles.sponsor.jobs.request",
     "JobStatus": "roles.participant.job_status",
-    "Limits": "daemon.limits",
+    "Limits": "session.limits",
     "ReviewedSubmission": "roles.sponsor.campaigns.review.submissions",
     "ReviewedItem": "roles.sponsor.campaigns.review.submissions",
     "Operation": "session.operation",

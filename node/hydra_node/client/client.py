@@ -298,14 +298,9 @@ class Client:
         stake: Amount = "",
         follow: bool = False,
         min_pay: Amount = "",
-        threads: int | None = None,
-        cpu_limit: float | None = None,
-        memory_limit: float | None = None,
         device: str = "cpu",
-        hours: str | None = None,
-        on_battery: bool | None = None,
-        busy_limit: float | None = None,
         workload: Callable[..., TrainingWorkload] | None = None,
+        **limits: object,
     ) -> Operation[None]:
         """Start a trainer in the background, which joins a job, computes its share and claims its pay.
 
@@ -317,14 +312,9 @@ class Client:
             stake: Top up the unallocated stake to this amount before joining. A job requires at least its `stake_wei`.
             follow: Whether to take job after job until canceled, with `stake` for all of them.
             min_pay: Skip jobs that pay less per hour. Default: 0.1 tokens.
-            threads: CPU threads that compute.
-            cpu_limit: The highest fraction of the time to compute.
-            memory_limit: In MB.
             device: "cpu", "opencl:N" for a GPU that `diagnose` lists, or "auto" for whichever is faster.
-            hours: Train only during these, such as "22:00-07:30".
-            on_battery: Whether to train on battery power.
-            busy_limit: Pause while other programs use more than this fraction of the processor.
             workload: A subclass of `TrainingWorkload` that replaces the computation. A wrong result costs the stake.
+            **limits: Fields of `Limits` that `stake-and-train` has flags for, such as `threads=2`.
         """
         from hydra_node.compute.engine.workload import WorkerOptions
         from hydra_node.compute.exact import devices
@@ -333,20 +323,12 @@ class Client:
 
         require_type("job", job, int | None)
         devices.require_present(device)
-        limits = training.limit_source(
-            self.config,
-            threads=threads,
-            cpu_limit=cpu_limit,
-            memory_limit=memory_limit,
-            hours=hours,
-            on_battery=on_battery,
-            busy_limit=busy_limit,
-        )
+        source = training.limit_source(self.config, **limits)
         folder = Node(self.session).folder / "training"
         options = TrainerOptions(folder, job, worker=WorkerOptions(device=device), follow=follow)
         if workload is not None:
             options = replace(options, workload=workload)
-        return training.start(self.session, options, limits, stake, min_pay)
+        return training.start(self.session, options, source, stake, min_pay)
 
     @property
     def volunteer(self) -> Volunteer:

@@ -50,6 +50,12 @@ class Storage:
             found.append(Content(str(cid), state, tag))
         return sorted(found)
 
+    def used_bytes(self) -> int:
+        """Return the disk space that counts against the setting `disk_limit`, including a trainer's files."""
+        from hydra_node.runner.disk import usage
+
+        return usage(self._store)
+
     def remove(self, cid: str) -> int:
         """Delete content, stop fetching it, and return the bytes freed. Blocks shared with other content stay."""
         root = Cid.parse(self._resolve(cid))

@@ -4,25 +4,25 @@ Methods import what only they need, so that a pause takes effect without waiting
 """
 
 import hashlib
-import math
 import time
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hydra_node.daemon import LOG_FILE, activity, background, folder_of, limits, pause
+from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
-from hydra_node.daemon.limits import Limits, LimitSource
+from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
+from hydra_node.session.limits import Limits
 from hydra_node.session.node import Node
 from hydra_node.session.registry import processes
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
-from hydra_node.system.options import require_type
+from hydra_node.system.options import options_of, require_type
 from hydra_node.system.terminal import shell_command
 
 MAX_PAUSE_HOURS = 24 * 365
@@ -177,35 +177,25 @@ class Volunteer:
         """Return the saved limits, with a volunteer's defaults for the rest."""
         return LimitSource(self._home, defaults=Limits.for_volunteer()).read()
 
-    def disk_limit(self) -> float:
-        """Return the GB that the wallet's trainer may fill."""
-        from hydra_node.runner.disk import trainer_quota
-
-        return trainer_quota(Node(self._session).block_store()) / 1e9
-
-    def set_limits(self, *, disk_limit: float | None = None, **changes: object) -> None:
+    def set_limits(self, **changes: object) -> None:
         """Save limits, which running trainers adopt within seconds. If one is invalid, none is saved.
 
         Args:
-            disk_limit: The quota of the wallet's node in GB. 0 restores the default, half of the free space.
             **changes: Attributes of `Limits`, such as `hours="22:00-07:30"`. None or "" restores the default.
         """
-        if unknown := changes.keys() - set(limits.NAMES):
-            raise InvalidOptionError(f"unknown limit {min(unknown)}", expected=f"one of {', '.join(limits.NAMES)}")
-        if disk_limit is not None and not 0 <= disk_limit < math.inf:
-            raise InvalidOptionError(f"invalid disk_limit {disk_limit}", expected="a number of GB, or 0")
+        names = options_of(Limits)
+        if unknown := changes.keys() - names:
+            raise InvalidOptionError(f"unknown limit {min(unknown)}", expected=f"one of {', '.join(names)}")
         texts = {name: None if value in (None, "") else str(value) for name, value in changes.items()}
         for name, text in texts.items():
             if text:
-                limits.parse(name, text)
+                config.parse_limit(name, text)
 
         session = self._session
         if texts:
             config.update(texts, self._home)
         if "upload_limit" in texts:  # the client's own value would otherwise override the new one
             session.config = replace(session.config, upload_limit=self.limits().upload_limit)
-        if disk_limit is not None:
-            Node(session).block_store().set_quota(int(disk_limit * 1e9) or None)
 
     def status(self) -> VolunteerStatus:
         """Return what the node and the trainers are doing. This needs neither a password nor the chain."""

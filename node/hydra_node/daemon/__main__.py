@@ -28,11 +28,12 @@ from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_pass
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
-from hydra_node.daemon.limits import Limits, LimitSource, apply_priority
+from hydra_node.daemon.limits import LimitSource, apply_priority
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.session.config import STANDARD_INPUT, Config, current
+from hydra_node.session.limits import Limits
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Rank, Registration, register

@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from hydra_node import events
 from hydra_node.daemon import folder_of
-from hydra_node.daemon.limits import Limits
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Notice, Topic
 from hydra_node.session.registry import processes
@@ -52,7 +51,8 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         state: "stopped", "waiting", "preparing", "training" or "paused".
         detail: What exactly it is doing, or why it is not training.
-        limits: Those that it applies, with its `disk_limit` in GB.
+        limits: The limits in force, in words and by subject.
+        disk_limit: The disk space that the trainer may fill, in GB.
         jobs: Its unfinished jobs, by number.
         messages: Its latest messages with their Unix times, oldest first.
         pid: Its process, which is registered in `folder` while it runs.
@@ -63,7 +63,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     folder: str
     state: State = State.PREPARING
     detail: str = "starting"
-    limits: Limits | None = None
+    limits: dict[str, str] | None = None
     disk_limit: float = 0.0
     jobs: dict[int, JobProgress] = {}
     messages: tuple[tuple[int, str], ...] = ()

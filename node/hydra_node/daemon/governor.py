@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
-from hydra_node.daemon.limits import Limits, LimitSource
+from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.owner_load import Demand, LoadMeter
 from hydra_node.events import Event
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -21,6 +21,7 @@ from hydra_node.p2p.tasks import in_background
 from hydra_node.roles.trainer.options import Availability
 from hydra_node.runner.disk import trainer_quota
 from hydra_node.session.config import InvalidConfigError
+from hydra_node.session.limits import Limits
 from hydra_node.system import power
 
 CHECK_SECONDS = 2.0
@@ -42,8 +43,8 @@ class Governor(Availability):
     """Follows the settings, the pause and the state of the computer for one trainer.
 
     Args:
-        source: Of the limits, which are read again at every check.
-        store: That of the trainer's node, which has the disk limit.
+        source: Where the limits are read at every check.
+        store: The node's block store, whose quota is reported.
         activity: The trainer's first report.
     """
 
@@ -106,7 +107,7 @@ class Governor(Availability):
         restricted = restriction(self._limits, datetime.datetime.now().time(), is_on_battery=power.is_on_battery())
         self._pause_reason = str(asked or restricted or self._owner_demand())
 
-        report = replace(self._activity, limits=self._limits, disk_limit=self._disk_limit())
+        report = replace(self._activity, limits=self._limits.describe(), disk_limit=self._disk_limit())
         if self._pause_reason and report.state is State.TRAINING:
             report = replace(report, detail=f"finishing a step before it pauses, because {self._pause_reason}")
         elif self._pause_reason:

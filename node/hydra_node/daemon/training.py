@@ -12,7 +12,7 @@ from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.governor import Governor
-from hydra_node.daemon.limits import STRANGER_UPLOAD_LIMIT, Limits, LimitSource
+from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
 from hydra_node.p2p.host import Host
@@ -24,11 +24,13 @@ from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.config import Config
+from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
+from hydra_node.system.options import options_of
 
 PROGRESS_SECONDS = 5.0
 TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT * 1e6)
@@ -36,7 +38,10 @@ TRAINER_PEER = PeerOptions(relay_limit=0, stranger_limit=STRANGER_UPLOAD_LIMIT *
 
 
 def limit_source(config: Config, **arguments: object) -> LimitSource:
-    """Return a source of limits in which `arguments` override the settings. Raises InvalidConfigError."""
+    """Return a source of limits in which `arguments` override the settings. Raises HydraError."""
+    accepted = [name for name, option in options_of(Limits).items() if option.style.offered]
+    if unknown := arguments.keys() - accepted:
+        raise InvalidOptionError(f"unknown argument {min(unknown)}", expected=f"a limit among {', '.join(accepted)}")
     # An upload limit that the configuration has merely loaded from the settings must go on following them.
     if config.upload_limit != LimitSource(config.home).read().upload_limit:
         arguments["upload_limit"] = config.upload_limit

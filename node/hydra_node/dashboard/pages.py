@@ -63,7 +63,7 @@ def _trainer(activity: Activity) -> dict[str, Any]:
         "wallet": activity.wallet,
         "state": activity.state,
         "detail": activity.detail,
-        "limits": activity.limits and activity.limits.describe(),
+        "limits": activity.limits,
         "disk_limit": activity.disk_limit,
         "messages": activity.messages,
     }

@@ -2,7 +2,7 @@
 
 import contextlib
 import os
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
@@ -73,6 +73,7 @@ class Host:
         bootstrap: Sequence[str] = (),
         guest: bool = False,
         upload_limit: float | None = None,
+        read_quota: Callable[[], int | None] = lambda: None,
         options: PeerOptions | None = None,
         ipfs_api: str | None = None,
     ) -> AsyncIterator[Self]:
@@ -85,6 +86,7 @@ class Host:
             guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
                 A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
+            read_quota: Returns the block store's current quota in bytes, or None for unlimited.
             options: How the node presents itself to peers.
             ipfs_api: RPC address of a Kubo daemon to bridge to, or "" for none. The default is HYDRA_IPFS_API.
 
@@ -104,7 +106,7 @@ class Host:
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         owner = Identity.load_or_create(directory / "peer.key")
         identity = Identity.generate() if guest else owner
-        store = BlockStore(directory / "store")
+        store = BlockStore(directory / "store", read_quota)
 
         async with contextlib.AsyncExitStack() as stack:
             # Join the network.

@@ -113,7 +113,7 @@ def _check_room(store: BlockStore, needed: int) -> None:
         raise HydraError(
             f"{used / 1e6:,.1f} MB of the disk quota of {quota / 1e6:,.1f} MB are in use",
             expected=f"room for the job's {needed / 1e6:,.1f} MB",
-            remedy="raise it with: hydra-node data limit",
+            remedy="raise it with: hydra-node config set disk_limit GB",
         )
 
 

@@ -1,6 +1,5 @@
 """A client's settings, and the environment variables and the file from which `Config.load` reads them."""
 
-import math
 import os
 import tomllib
 from collections.abc import Mapping, Sequence
@@ -11,9 +10,11 @@ from typing import Any, Self
 import platformdirs
 import tomlkit
 
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.session.limits import Limits
 from hydra_node.system import filesystem, terminal
 from hydra_node.system.logs import LEVELS
+from hydra_node.system.options import options_of
 
 STANDARD_INPUT = Path("-")
 MAX_FILE_BYTES = 64 * 1024
@@ -27,14 +28,7 @@ SETTINGS = {
     "bootstrap": "space-separated multiaddrs of bootstrap peers",
     "listen": "HOST:PORT to listen on for peers; port 0 picks a free port",
     "data_dir": "directory for the node's blocks and state",
-    "upload_limit": "maximum upload rate in MB/s",
-    "threads": "CPU threads with which a trainer computes",
-    "cpu_limit": "maximum fraction of the time that a trainer computes",
-    "memory_limit": "maximum memory of a trainer in MB",
-    "hours": "when to train, such as 22:00-07:30",
-    "on_battery": "whether to train on battery power: yes or no",
-    "busy_limit": "fraction of the processor that other programs may use before a trainer pauses",
-    "priority": "a trainer's CPU and disk priority: low or normal",
+    **{name: option.help for name, option in options_of(Limits).items()},
     "ipfs_api": "multiaddr of a Kubo daemon's RPC API to bridge to",
     "max_fee": 'maximum fee of one transaction; by default "0.02 ETH"',
     "moderation": "folder of the model that checks a campaign's texts for hate speech, or none",
@@ -107,7 +101,7 @@ class Config:
             if isinstance(getattr(self, name), str):
                 object.__setattr__(self, name, tuple(getattr(self, name).replace(",", " ").split()))
         if self.upload_limit is not None:
-            object.__setattr__(self, "upload_limit", parse_rate(self.upload_limit))
+            object.__setattr__(self, "upload_limit", parse_limit("upload_limit", str(self.upload_limit)))
 
     @classmethod
     def load(cls, **given: Any) -> Self:
@@ -134,15 +128,18 @@ class Config:
         return variables
 
 
-def parse_rate(value: str | float) -> float:
-    """Return a rate limit in MB/s. Raises InvalidConfigError."""
+def parse_limit(name: str, text: str) -> Any:
+    """Return the value of a field of `Limits` that is given as text. Raises InvalidConfigError."""
     try:
-        rate = float(value)
-    except ValueError:
-        rate = math.nan
-    if not 0 < rate < math.inf:
-        raise InvalidConfigError(f"invalid rate limit {value!r}", expected="a positive number of MB/s, such as 2.5")
-    return rate
+        return options_of(Limits)[name].parse(text)
+    except InvalidOptionError as error:
+        raise InvalidConfigError(f"invalid {name} {text[:80]!r}", expected=error.expected) from None
+
+
+def read_limit(home: Path, name: str) -> Any:
+    """Return the current value of one field of `Limits`, even if others are invalid. Raises InvalidConfigError."""
+    text = current(home).get(name)
+    return parse_limit(name, text) if text else options_of(Limits)[name].default
 
 
 def default_home() -> Path:

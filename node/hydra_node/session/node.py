@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,6 +20,7 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import InBackground, Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.session.config import InvalidConfigError, read_limit
 from hydra_node.session.election import Candidate
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
@@ -29,6 +31,8 @@ if TYPE_CHECKING:
     from hydra_node.p2p.host import Host
     from hydra_node.p2p.node.peer import PeerOptions
 
+
+log = logging.getLogger(__name__)
 
 CANNOT_SIGN = "without a wallet and a network, it neither reveals data nor claims rewards"
 
@@ -62,7 +66,7 @@ class Node:
     def block_store(self) -> BlockStore:
         from hydra_node.ipfs.blockstore.store import BlockStore
 
-        return BlockStore(self.folder / "store")
+        return BlockStore(self.folder / "store", _follow_disk_limit(self.session.config.home))
 
     def secrets(self) -> SecretStore:
         return SecretStore(self.folder / "secrets")
@@ -144,7 +148,8 @@ class Node:
         """Be the daemon: run the node whenever no trainer or validator does, until canceled or `until_idle`."""
         from hydra_node.p2p.node.peer import PeerOptions
 
-        options = PeerOptions(relay_limit=2e6 if relays else 0)
+        relay_limit = read_limit(self.session.config.home, "relay_limit") if relays else 0
+        options = PeerOptions(relay_limit=relay_limit * 1e6)
         caveat = "" if client and client.sender else f"; {CANNOT_SIGN}"
         finished = asyncio.Event()
 
@@ -205,6 +210,7 @@ class Node:
             bootstrap=peers,
             guest=guest,
             upload_limit=config.upload_limit and config.upload_limit * 1e6,
+            read_quota=_follow_disk_limit(config.home),
             options=options,
             ipfs_api=config.ipfs_api,
         )
@@ -224,3 +230,18 @@ def served_by(client: ChainClient | None) -> dict[str, str]:
     if client.sender is not None:
         serves["account"] = client.address
     return serves
+
+
+def _follow_disk_limit(home: Path) -> Callable[[], int | None]:
+    """Return a function that reads the setting `disk_limit` in bytes. Raises InvalidConfigError if it is invalid."""
+    gigabytes = read_limit(home, "disk_limit")
+
+    def read_quota() -> int | None:
+        nonlocal gigabytes
+        try:
+            gigabytes = read_limit(home, "disk_limit")
+        except (InvalidConfigError, OSError) as error:  # a typing error must neither end a job nor lift the limit
+            log.debug("keeping the earlier disk limit: %s", error)
+        return None if gigabytes is None else round(gigabytes * 1e9)
+
+    return read_quota

@@ -31,7 +31,7 @@ from examples.demo.supervision import Participant
 from harness.networks import NamespacesUnavailableError, Switch
 from hydra_node.chain.contracts.deploy import Parameters
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.session import config
 from tests.support.chain.fault_proxy import FaultProxy, Plan
 from tests.support.paths import ROOT
 from tests.support.seeds import SEED
@@ -160,11 +160,11 @@ class ChaosCluster(Cluster):
             if blocks:
                 flip_bit(rng.choice(blocks), rng)
         elif store.exists():
-            BlockStore(store).set_quota(0)
+            config.update({"disk_limit": "1e-9"}, store.parent)
             try:
                 await asyncio.sleep(rng.uniform(0.5, 2))
             finally:
-                BlockStore(store).set_quota(None)
+                config.update({"disk_limit": None}, store.parent)
 
 
 def is_done(participant: Participant) -> bool:

@@ -59,7 +59,7 @@ def finish_duties(home: Path, wallet: str, timeout: float) -> None:
 
 
 def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
-    home: Path, hydra: Command, create: tuple[str, ...], tmp_path: Path
+    home: Path, hydra: Command, create: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (first, pid), (second, same) = (open_job(hydra, *create, "--steps", steps) for steps in ("4", "6"))
     node = psutil.Process(pid)
@@ -68,7 +68,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     assert status["pid"] == pid and status["duties"] == [f"sponsor of job {job}" for job in (first, second)]
     assert hydra("volunteer", "stop").returncode == 0 and not processes(home / "nodes" / "me")
 
-    assert hydra("data", "limit", str(QUOTA_GB), "--wallet", "tom").returncode == 0
+    monkeypatch.setenv("HYDRA_DISK_LIMIT", str(QUOTA_GB))  # the setting would also limit this home's validator
     store, events, peak = BlockStore(home / "nodes" / "tom" / "store"), [], 0
     with started(home, *FOLLOW) as trainer:
         assert trainer.stdout is not None
@@ -82,6 +82,7 @@ def test_one_trainer_serves_two_jobs_of_an_offline_sponsor(
     order = [event["event"] for event in events if event["event"] in {"joined", "done"}]
     assert order == ["joined", "joined", "done", "done"], "the trainer idled through a settlement"
     assert usage(store) < peak / 10 and peak <= QUOTA_GB * 1e9
+    monkeypatch.delenv("HYDRA_DISK_LIMIT")
 
     # The sponsor's node pins both models and then has no duty left.
     finish_duties(home, "me", timeout=200)

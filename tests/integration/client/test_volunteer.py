@@ -6,6 +6,7 @@ import secrets
 import shutil
 import subprocess
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -15,6 +16,8 @@ from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnosis
 from hydra_node.session import config
+from hydra_node.session.node import Node
+from hydra_node.session.registry import Rank, processes
 from hydra_node.system import priority, supervisor
 from tests.support.commands import PASSWORD, run_in, save
 
@@ -85,7 +88,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     operator: Client, home: Path, log_in: Callable[[], object], tmp_path: Path
 ) -> None:
     start = ("start", operator.invite(), "--yes", "--at-login")
-    command(home, "limits", "--cpu-limit", "0.02")  # so that the job outlasts the pause
+    run_in(home, "config", "set", "cpu_limit", "0.02")  # so that the job outlasts the pause
     command(home, *start, password=PASSWORD)
     client = Client(Config.load(home=home))
     process = psutil.Process(reaches(client, "waiting").pid)
@@ -109,7 +112,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert earning.paid_wei + earning.pending_wei > 0
     command(home, "resume")
     reaches(client, "training")
-    command(home, "limits", "--cpu-limit", "1")
+    run_in(home, "config", "set", "cpu_limit", "1")
     assert supervisor.poll(lambda: not client.volunteer.status().trainers[0].jobs, 400), client.volunteer.status()
     earned = json.loads(command(home, "status", "--json").splitlines()[-1])
     assert earned["paid_wei"] == client.balance().tokens_wei == 60 * 64 * HYDRA // 1000
@@ -175,3 +178,55 @@ def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, mo
         reaches(client, "waiting", "for a training job")
     finally:
         service.stop()
+
+
+def test_one_daemon_changes_its_mode_and_trains_only_when_asked(operator: Client, home: Path) -> None:
+    seen: list[events.Event] = []
+    client = Client(replace(operator.config, wallet="modes"), password=PASSWORD, on_event=seen.append)
+    operator.devnet.fund(client.create_wallet(), 500)
+    volunteer, session = client.volunteer, client.session
+
+    def is_alone(pid: int, *, trains: bool) -> bool:
+        ranks = {each.rank for each in processes(Node(session).folder).values()}
+        status = volunteer.status()
+        return status.processes == [pid] and status.unlocked and (Rank.EXCLUSIVE in ranks) == trains
+
+    def was_warned() -> bool:
+        return "loses its bond" in str(seen[-1])
+
+    try:
+        background.ensure_running(session)
+        serving = volunteer.start(train=False)
+        assert is_alone(serving, trains=False) and client.balance().stake_wei["trainer"] == 0
+        with pytest.raises(HydraError, match="password"):
+            Client(client.config, password="a guess").volunteer.start(train=False)
+        assert is_alone(serving, trains=False)
+
+        training = volunteer.start(stake=200)
+        assert background.ensure_running(session).pid == training and is_alone(training, trains=True)
+        Client(replace(client.config, wallet="another")).volunteer.stop()
+        assert is_alone(training, trains=True)
+        assert volunteer.stop() and was_warned()
+        assert is_alone(background.ensure_running(session).pid, trains=False), "a command revived the trainer"
+
+        volunteer.start()
+        assert is_alone(volunteer.start(train=False), trains=False)
+        unbound = Client(replace(client.config, listen="192.0.2.1:1"), password=PASSWORD, on_event=seen.append)
+        with pytest.raises(HydraError, match=r"192\.0\.2\.1"):
+            unbound.volunteer.start(train=False)
+        assert was_warned()
+
+        at_login = background.spawn(session, background.Mode.ENROLLED, session.password())
+        assert is_alone(at_login.wait_until_ready(lambda: volunteer.status().pid, 300), trains=False)
+    finally:
+        volunteer.stop()
+    at_login.stop()
+
+
+def test_a_bootstrap_peer_needs_neither_a_wallet_nor_a_chain(home: Path) -> None:
+    assert "neither reveals" in command(home, "start", "--no-train")
+    status = json.loads(command(home, "status", "--json"))
+    assert status["address"] and not status["unlocked"] and status["duties"] is None
+    assert "serving at" in Path(status["log"]).read_text()
+    command(home, "stop")
+    assert "not running" in command(home, "status") and not list(home.glob("keystore/*"))

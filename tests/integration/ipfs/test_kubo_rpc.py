@@ -392,7 +392,7 @@ def test_oversized_or_undecodable_block_is_not_stored(client, store, codec, size
 
 
 def test_full_disk_and_exceeded_quota_are_reported(client, store, monkeypatch):
-    store.set_quota(1000)
+    store.read_quota = lambda: 1000
     with pytest.raises(StorageError, match="quota of 1000"):
         client.add(bytes(1001))
     with monkeypatch.context() as patched:

@@ -178,7 +178,7 @@ class Member:
     ) -> None:
         self.node = node
         self.store = BlockStore(folder)
-        self.store.set_quota(quota)
+        self.store.read_quota = lambda: quota
         self.exchange = BlockExchange(node, self.store, cap)
         self.downloads = Downloads(self.store, self.exchange)
 

@@ -123,7 +123,7 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
         job = await campaign.sponsor.open_campaign(campaign.policy, OFFER, replace(TERMS, max_items=20))
         shown = await replace(campaign, id=job).submitter(services.host, "val").policy()
         assert shown.max_items == 20, "a larger submission could not be revealed, and would lose its bond"
-        services.host.store.set_quota(10**6)
+        services.host.store.read_quota = lambda: 10**6
         with pytest.raises(UnsuitableJobError, match="disk"):
             await assess(services, campaign.id)
 

@@ -47,7 +47,7 @@ async def test_a_small_machine_does_not_stake_but_keeps_serving_existing_stake(w
     world.fund("val")
     client, logged = world.client("val"), list[str]()
     async with Host.start(world.folder / "host") as host:
-        host.store.set_quota(10**9)
+        host.store.read_quota = lambda: 10**9
         services = Services.create(host, client, lambda event: logged.append(event.kind))
         with pytest.raises(resources.MachineTooSmallError):
             funds.top_up(services, 300 * HYDRA)

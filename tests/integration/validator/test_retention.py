@@ -100,7 +100,7 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
 
 async def test_a_job_beyond_the_quota_is_declined(world: World) -> None:
     async with audited_job(world, {}, "val") as job, validator(job) as services:
-        services.host.store.set_quota(20_000)
+        services.host.store.read_quota = lambda: 20_000
         with pytest.raises(UnsuitableJobError, match="disk space"):
             await TrainingJudge(services, job.job.job_id).assess()
 
@@ -110,7 +110,8 @@ async def test_jobs_that_fit_only_one_at_a_time_are_not_both_accepted(world: Wor
         other, store, job_id = (await open_campaign(world, job.host)).id, services.host.store, job.job.job_id
         await TrainingJudge(services, job_id).assess()
         await services.watch.until(lambda: services.watch.find(JobOpened, job_id=other))
-        store.set_quota(store.usage().size + 10**6)
+        quota = store.usage().size + 10**6
+        store.read_quota = lambda: quota
         retention.reserve(services, job_id, 600_000)
         with pytest.raises(UnsuitableJobError, match="other jobs"):
             retention.reserve(services, other, 600_000)

@@ -17,14 +17,16 @@ from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import Service
 from hydra_node.daemon.activity import Activity, State
 from hydra_node.daemon.enrollment import Enrollment
-from hydra_node.daemon.limits import LimitSource, TimeRange
+from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.training import limit_source
 from hydra_node.events import Fetching, Joined, Notice, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 from hydra_node.runner import disk
 from hydra_node.session import config
+from hydra_node.session.limits import TimeRange
 from hydra_node.session.registry import Rank, register
+from tests.support.sessions import node_in
 
 
 @pytest.fixture
@@ -80,12 +82,25 @@ def test_arguments_stay_and_the_rest_follows_the_settings(tmp_path: Path, volunt
 
 
 def test_a_job_leaves_half_of_the_disk_unless_the_owner_allows_more(tmp_path: Path, volunteer: Volunteer) -> None:
-    store = BlockStore(tmp_path / "nodes" / "me" / "store")
+    store = node_in(tmp_path).block_store()
     free = shutil.disk_usage(tmp_path).free
     with pytest.raises(HydraError, match="quota"):
         disk.require_room(store, int(0.7 * free))
     volunteer.set_limits(disk_limit=free / 1e9)
     disk.require_room(store, int(0.7 * free))
+
+
+async def test_a_running_node_follows_the_disk_limit_but_not_a_typing_error(tmp_path: Path) -> None:
+    async with node_in(tmp_path).running(None) as host:
+        for setting, quota in (("2", 2 * 10**9), ("2 GB", 2 * 10**9), (None, None)):
+            config.update({"disk_limit": setting}, tmp_path)
+            assert host.store.quota == quota
+
+
+@pytest.mark.parametrize("name", ["thread", "disk_limit", "priority"])
+def test_a_trainer_refuses_an_argument_that_it_would_ignore(tmp_path: Path, name: str) -> None:
+    with pytest.raises(HydraError, match=f"unknown argument {name}"):
+        limit_source(Config(home=tmp_path), **{name: 1})
 
 
 async def test_an_upload_limit_can_be_set_later() -> None:

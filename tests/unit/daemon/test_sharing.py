@@ -101,8 +101,8 @@ async def test_ended_job_frees_its_quota_and_spares_other_pins(tmp_path: Path) -
             await asyncio.to_thread(host.ipfs.put_node, tags.node("training/7/dataset", cid))
         (folder := tmp_path / "training" / "job-7" / "journal").mkdir(parents=True)
         (folder / "vectors").write_bytes(bytes(30_000))
-        host.store.set_quota(50_000)
-        with pytest.raises(HydraError, match="data limit"):
+        host.store.read_quota = lambda: 50_000
+        with pytest.raises(HydraError, match="disk_limit"):
             disk.require_room(host.store, 30_000)
         disk.discard_job(host.store, tmp_path / "training", 7)
         disk.require_room(host.store, 40_000)
@@ -115,7 +115,7 @@ async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, m
         inputs = {job: await asyncio.to_thread(host.ipfs.add, bytes([job]) * 9000, pin=False) for job in (1, 2)}
         for job, cid in inputs.items():
             await asyncio.to_thread(host.ipfs.put_node, tags.node(f"training/{job}/dataset", cid))
-        host.store.set_quota(20_000)
+        host.store.read_quota = lambda: 20_000
         disk.unpin_inputs(host.store, lambda job: job == 2)
         assert host.store.has(inputs[2]), "a retry would download it again"
         disk.require_room(host.store, 9000)
@@ -125,7 +125,7 @@ async def test_inputs_of_a_job_that_was_never_joined_make_room(tmp_path: Path, m
 async def test_making_room_spares_a_download_that_is_not_pinned_yet(tmp_path: Path) -> None:
     async with Host.start(tmp_path) as host:
         downloading = await asyncio.to_thread(host.ipfs.add, bytes(9000), pin=False)
-        host.store.set_quota(15_000)
+        host.store.read_quota = lambda: 15_000
         with pytest.raises(HydraError, match=r"GB free|MB of the disk"):
             disk.require_room(host.store, 9000)
         assert host.store.has(downloading)

@@ -37,7 +37,7 @@ def test_a_machine_must_fit_the_largest_job(tmp_path, monkeypatch, memory, disk,
     monkeypatch.setattr("psutil.virtual_memory", lambda: SimpleNamespace(total=memory))
     monkeypatch.setattr("shutil.disk_usage", lambda _path: SimpleNamespace(free=disk))
     store = BlockStore(tmp_path)
-    store.set_quota(quota)
+    store.read_quota = lambda: quota
     resources.check_machine(DEVNET, store)
     if lacking:
         with pytest.raises(resources.MachineTooSmallError, match=f"GB of {lacking}"):

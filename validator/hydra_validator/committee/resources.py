@@ -29,7 +29,7 @@ def check_machine(limits: Limits, store: BlockStore) -> None:
             raise MachineTooSmallError(
                 f"this validator has {present / 1e9:,.1f} GB of {name}",
                 expected=f"at least {needed / 1e9:,.1f} GB, for a deployment sized for {nominal / 1e9:,g} GB",
-                remedy="use a larger machine or --data-dir, or raise the quota with: hydra-node data limit",
+                remedy="use a larger machine or --data-dir, or raise the quota: hydra-node config set disk_limit GB",
             )
 
 

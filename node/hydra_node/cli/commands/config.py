@@ -11,12 +11,13 @@ import typer
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.deployment import Deployment
 from hydra_node.cli.console.output import Output
-from hydra_node.daemon import limits
 from hydra_node.ipfs.kubo.client import check_api_address
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import parse_listen
 from hydra_node.session import config as settings
 from hydra_node.session.config import InvalidConfigError
+from hydra_node.session.limits import Limits
+from hydra_node.system.options import options_of
 
 NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 
@@ -35,7 +36,7 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "max_fee": parse_max_fee,
     "web": parse_listen,
     "log": settings.check_log_level,
-    **{name: partial(limits.parse, name) for name in limits.NAMES},
+    **{name: partial(settings.parse_limit, name) for name in options_of(Limits)},
 }
 
 

@@ -27,7 +27,6 @@ from hydra_node.client.campaigns import Campaign
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.roles.contributor.status import SubmissionStatus
-from hydra_node.session.node import Node
 
 ContentArgument = Annotated[str, typer.Argument(help="CID of a dataset, a document or a file; or campaign:N.")]
 
@@ -128,24 +127,3 @@ def remove(content: ContentArgument, node: FetchOptions, output: Output) -> None
     """
     size = open_client(output, node).storage.remove(content)
     output.event("removed", f"{size} bytes removed", cid=content, size=size)
-
-
-def limit(
-    gigabytes: Annotated[float | None, typer.Argument(min=0, help="New quota in GB; 0 for none.")] = None,
-    *,
-    node: StoreOptions,
-    output: Output,
-) -> None:
-    """Show or set the disk quota of the block store and of training. Existing blocks are kept.
-
-    Without a quota, a trainer declines jobs that would take over half of the free space.
-
-    Example: hydra-node data limit 50
-    """
-    store = Node(open_client(output, node).session).block_store()
-    if gigabytes is not None:
-        store.set_quota(int(gigabytes * 1e9) or None)
-    used = store.usage().size
-    quota = store.quota
-    text = f"{used / 1e9:.3f} GB used " + (f"of {quota / 1e9:g} GB" if quota else "(no limit)")
-    output.event("limit", text, used=used, limit=quota)

@@ -1,14 +1,15 @@
 """`hydra-node stake-and-train`: join a training job as a trainer."""
 
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
 
 from hydra_node.cli.console.client_options import WorkerNodeOptions, open_client
-from hydra_node.cli.console.limit_options import LimitOptions
+from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.output import InteractiveOutput
 from hydra_node.daemon.limits import apply_priority
 from hydra_node.errors import InvalidOptionError
+from hydra_node.session.limits import Limits
 
 
 def stake_and_train(
@@ -20,7 +21,7 @@ def stake_and_train(
         str, typer.Option(help="Compute device: cpu, opencl:N (see doctor), or auto for the faster.")
     ] = "cpu",
     *,
-    limits: LimitOptions,
+    limits: Annotated[dict[str, Any], FlagsOf(Limits)],
     node: WorkerNodeOptions,
     output: InteractiveOutput,
 ) -> None:
@@ -37,4 +38,4 @@ def stake_and_train(
     client = open_client(output, node)
     apply_priority(client.config.home)
     number = None if job == "auto" else int(job)
-    client.train(number, stake=stake, follow=follow, min_pay=min_pay, device=device, **vars(limits)).wait()
+    client.train(number, stake=stake, follow=follow, min_pay=min_pay, device=device, **limits).wait()

@@ -1,64 +1,98 @@
-"""`hydra-node volunteer`: earn with a computer's spare time."""
+"""`hydra-node volunteer`: run a node in the background, and earn with a computer's spare time."""
 
+from dataclasses import replace
 from datetime import datetime
 from typing import Annotated
 
 import msgspec
 import typer
 
-from hydra_node.cli.console.client_options import ChainOptions, StoreOptions, UnlockOptions, open_client
-from hydra_node.cli.console.limit_options import LimitOptions
+from hydra_node.cli.console.client_options import AccountOptions, DataDirOption, NodeOptions, UnlockOptions, open_client
+from hydra_node.cli.console.options import given_options, reject_conflicts
 from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.daemon import background
 from hydra_node.daemon.activity import State
-from hydra_node.errors import HydraError
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.session.node import CANNOT_SIGN
 
 SHOWN_MESSAGES = 3
 
 
 def start(
+    context: typer.Context,
     link: Annotated[str, typer.Argument(help="A link from `hydra-node invite`. Default: the current network.")] = "",
-    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, for a network on a public chain.")] = "",
     stake: Annotated[str, typer.Option(help="Total stake. Default, for HYDRA only: what a few jobs need.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
     at_login: Annotated[
         bool | None, typer.Option("--at-login/--not-at-login", help="Start at each login. Default: ask on a terminal.")
     ] = None,
+    no_train: Annotated[bool, typer.Option("--no-train", help="Only run the node: neither stake nor train.")] = False,
+    foreground: Annotated[bool, typer.Option("--foreground", help="With --no-train: run in this terminal.")] = False,
     *,
-    account: UnlockOptions,
+    node: NodeOptions,
     output: InteractiveOutput,
 ) -> None:
     """Join a network and start earning in the background.
 
     Creates a wallet, says how to fund it and waits, and asks before it stakes. The trainer then takes job after job,
     and gives way whenever you need the computer. It is safe to interrupt this command, and to run it again.
+    A link to a public chain needs your own --rpc.
+
+    With --no-train, the node only serves content, relays for peers, reveals the wallet's data, claims its rewards and
+    fetches its results. Without a wallet or a network, it is a relay and bootstrap peer.
 
     Example: hydra-node volunteer start hydra://join/LINK
     """
-    volunteer = open_client(output, account).volunteer
+    if no_train:
+        reject_conflicts(context, "--no-train", "link", "stake", "min_pay")
+    if foreground:
+        if not no_train:
+            remedy = "to train in this terminal, run: hydra-node stake-and-train --follow"
+            raise InvalidOptionError("--foreground needs --no-train", remedy=remedy)
+        reject_conflicts(context, "--foreground", "at_login")
+        background.serve(open_client(output, node).session).wait()
+        return
+
+    # The endpoint of the current network, from a variable, must not be taken for that of the link's.
+    own_rpc = node.rpc if link and given_options(context, "rpc") else ""
+    if link:
+        reject_conflicts(context, "a link", "deployment", "bootstrap")
+        node = replace(node, rpc="")
+    volunteer = open_client(output, node).volunteer
     if at_login is False:
         volunteer.start_at_login(enabled=False)  # first, or `start` would save the password for it
-    volunteer.start(link, rpc=rpc, stake=stake, min_pay=min_pay)
+    volunteer.start(link, train=not no_train, rpc=own_rpc, stake=stake, min_pay=min_pay)
     if at_login is None:
-        if volunteer.status().starts_at_login:
+        if no_train or volunteer.status().starts_at_login:
             return
         at_login = output.offer("Start at each login too, with the wallet's password in the system's keyring?")
     try:
         volunteer.start_at_login(enabled=at_login)
     except HydraError as error:
-        what = f"the trainer is running, but will not start at login: {error.what}"
+        what = f"the daemon is running, but will not start at login: {error.what}"
         raise HydraError(what, expected=error.expected, remedy=error.remedy) from None
     if not at_login:
         output.note("it will not start at login; to change that: hydra-node volunteer start --at-login")
 
 
-def status(chain: ChainOptions, output: Output) -> None:
-    """Show what this computer is doing or why not, and what it has earned.
+def status(*, account: AccountOptions, data_dir: DataDirOption = None, output: Output) -> None:
+    """Show what this computer is doing or why not, its unfinished duties, and what it has earned.
 
     Example: hydra-node volunteer status
     """
-    client = open_client(output, chain)
+    client = open_client(output, account, data_dir=data_dir)
     found = client.volunteer.status()
-    lines = []
+    lines = [f"node: process {found.pid} serves at {found.address}" if found.pid else "node: not running"]
+    if found.pid and not found.unlocked:
+        lines.append(CANNOT_SIGN)
+    duties = None
+    try:
+        duties = client.volunteer.duties()
+        lines.append(f"duties: {', '.join(duties) or 'none'}")
+    except HydraError as error:
+        lines.append(f"duties: unknown, because {error.what}")
+    used_bytes = client.storage.used_bytes()
+    lines.append(f"disk: {used_bytes / 1e9:.3f} GB used")
     for trainer in found.trainers:
         lines.append(f"{trainer.state}: {trainer.detail} (wallet {trainer.wallet})")
         for at, message in trainer.messages[-SHOWN_MESSAGES:]:
@@ -70,7 +104,9 @@ def status(chain: ChainOptions, output: Output) -> None:
     lines.append(f"starts at login: {'yes' if found.starts_at_login else 'no'}")
     if found.log.exists():
         lines.append(f"log: {found.log}")
-    output.event("volunteer", "\n".join(lines), **msgspec.to_builtins(found, enc_hook=str))
+    output.event(
+        "volunteer", "\n".join(lines), duties=duties, used_bytes=used_bytes, **msgspec.to_builtins(found, enc_hook=str)
+    )
     if found.trainers:
         earnings = client.volunteer.earnings()
         totals = {
@@ -79,29 +115,6 @@ def status(chain: ChainOptions, output: Output) -> None:
             "pending_wei": sum(each.pending_wei for each in earnings),
         }
         output.details("earnings", totals, client.session.reader.currency)
-
-
-def limits(
-    *,
-    given: LimitOptions,
-    upload_limit: Annotated[float | None, typer.Option(help="Upload cap in MB/s.")] = None,
-    disk_limit: Annotated[float | None, typer.Option(help="Disk limit in GB; 0 for half of the free space.")] = None,
-    node: StoreOptions,
-    output: Output,
-) -> None:
-    """Show or save the limits of this computer's trainers.
-
-    A running trainer adopts them. To restore a default, use `hydra-node config unset`.
-
-    Example: hydra-node volunteer limits --threads 2 --hours 22:00-07:30
-    """
-    volunteer = open_client(output, node).volunteer
-    options = vars(given) | {"upload_limit": upload_limit, "disk_limit": disk_limit}
-    volunteer.set_limits(**{name: value for name, value in options.items() if value is not None})
-    saved, gigabytes = volunteer.limits(), volunteer.disk_limit()
-    described = saved.describe() | {"disk": f"{gigabytes:,.1f} GB"}
-    text = "\n".join(f"{subject}: {limit}" for subject, limit in described.items())
-    output.event("limits", text, **vars(saved), disk_limit=gigabytes)
 
 
 def pause(
@@ -134,15 +147,16 @@ def stop(
     ] = False,
     *,
     account: UnlockOptions,
+    data_dir: DataDirOption = None,
     output: Output,
 ) -> None:
-    """Stop earning, and no longer start at login.
+    """Stop the node and every command that shares it, and no longer start at login.
 
     Example: hydra-node volunteer stop
     """
-    volunteer = open_client(output, account).volunteer
+    volunteer = open_client(output, account, data_dir=data_dir).volunteer
     was_running = volunteer.stop()
-    text = "the volunteer is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
+    text = "the node is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
     output.event("volunteer_stopped", text, was_running=was_running)
     if forget_password:
         volunteer.forget_password()

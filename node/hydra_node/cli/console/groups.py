@@ -48,7 +48,7 @@ class StrictCommand(BriefHelpCommand):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:
-        """Run the command. After Ctrl-C, SIGTERM or `volunteer stop`, its work has cleaned up, and it exits with 130."""
+        """Run the command. After Ctrl-C, SIGTERM or `volunteer stop`, it cleans up and exits with 130."""
         try:
             return super().invoke(ctx)
         except (KeyboardInterrupt, CancelledError):

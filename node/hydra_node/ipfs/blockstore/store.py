@@ -6,7 +6,6 @@
     public/CID          roots that may be copied to a Kubo daemon
     tmp/                blocks that are being written
     quarantine/         corrupt blocks
-    quota               optional limit on the total size of all blocks, in bytes
     lock                inter-process lock for changes to blocks/ and pins/
 
 Blocks are fsynced and then renamed into place, so a crash never leaves a partial block. Every read is verified.
@@ -17,14 +16,14 @@ import logging
 import os
 import secrets
 import time
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 from filelock import FileLock, Timeout
 
-from hydra_node.ipfs.disk import atomic_write, move
+from hydra_node.ipfs.disk import move
 from hydra_node.ipfs.errors import (
     BlockNotFoundError,
     CorruptBlockError,
@@ -84,13 +83,15 @@ class BlockStore:
 
     Args:
         directory: Root of the store, created if missing.
+        read_quota: Returns the current `quota`. It is called before each write.
 
     Raises:
         StorageError: The directory cannot be created.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, read_quota: Callable[[], int | None] = lambda: None) -> None:
         self.directory = Path(directory)
+        self.read_quota = read_quota
         self._blocks = self.directory / "blocks"
         self._quarantine = self.directory / "quarantine"
         self._tmp = self.directory / "tmp"
@@ -149,7 +150,7 @@ class BlockStore:
         if new and used + new > quota:
             raise QuotaExceededError(
                 f"writing {new} bytes would exceed the store's quota of {quota} ({used} in use)",
-                remedy="free space (hydra-node data remove) or raise the quota (hydra-node data limit)",
+                remedy="free space (hydra-node data remove) or raise the quota (hydra-node config set disk_limit GB)",
             )
 
     def get(self, cid: Cid) -> bytes:
@@ -222,21 +223,8 @@ class BlockStore:
 
     @property
     def quota(self) -> int | None:
-        """Maximum total size of all blocks in bytes, shared by all processes, or None if unlimited."""
-        try:
-            return int(filesystem.read_shared(self.directory / "quota"))
-        except FileNotFoundError:
-            return None
-        except ValueError as error:
-            raise StorageError(f"{self.directory / 'quota'} is corrupt", remedy="run: hydra-node data limit") from error
-
-    def set_quota(self, quota: int | None) -> None:
-        """Set the quota in bytes, or remove it with None. Existing blocks are never evicted."""
-        if quota is None:
-            filesystem.remove(self.directory / "quota")
-            return
-        with atomic_write(self.directory / "quota") as file:
-            file.write(b"%d" % quota)
+        """Maximum total size of all blocks in bytes, or None if unlimited. Existing blocks are never evicted."""
+        return self.read_quota()
 
     # Pins
 
@@ -304,11 +292,7 @@ class BlockStore:
     def changes(self) -> tuple[int, ...]:
         """Return a token that changes when any process updates the wantlist, the quarantine or the quota."""
         # Not the store's own folder: on Windows, every use of the lock creates and deletes a file there.
-        times = []
-        for path in (self._wanted.path, self._quarantine, self.directory / "quota"):
-            with contextlib.suppress(FileNotFoundError):  # there is no quota
-                times.append(path.stat().st_mtime_ns)
-        return tuple(times)
+        return self._wanted.path.stat().st_mtime_ns, self._quarantine.stat().st_mtime_ns, self.quota or 0
 
     def pins(self) -> set[Cid]:
         """Return the roots of the pinned DAGs."""

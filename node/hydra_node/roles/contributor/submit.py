@@ -152,7 +152,10 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
 
 GRACE_SECONDS = 60.0
 REPAIR_INTERVAL = 0.5
-_OFFLINE_HINT = "the bond and reward are lost unless validators can fetch your data; to serve it, run: hydra-node volunteer start --no-train"
+_OFFLINE_HINT = (
+    "the bond and reward are lost unless validators can fetch your data; "
+    "to serve it, run: hydra-node volunteer start --no-train"
+)
 
 
 class NotRevealedError(HydraError):

@@ -93,10 +93,10 @@ async def test_a_job_evicts_other_base_models_and_needs_no_room_for_its_own(tmp_
     async with Host.start(tmp_path / "node") as host:
         await asyncio.to_thread(settle_jobs, host, tmp_path, [0, 1])
         inputs = await asyncio.to_thread(add_job, host, tmp_path, 7, 0)
-        host.store.set_quota(int(2.5 * MODEL_BYTES))
+        host.store.read_quota = lambda: int(2.5 * MODEL_BYTES)
         disk.require_room(host.store, MODEL_BYTES, inputs)
         assert stored_models(host) == [0, 1]
         disk.require_room(host.store, 2 * MODEL_BYTES, inputs)
         assert stored_models(host) == [0]
-        with pytest.raises(HydraError, match="data limit"):
+        with pytest.raises(HydraError, match="disk_limit"):
             disk.require_room(host.store, 3 * MODEL_BYTES, inputs)

@@ -43,8 +43,6 @@ FLAGS: dict[type, set[str]] = {
 # Each has an option of its own in place of the shared one.
 OWN_OPTIONS = {
     ("hydra-node", "join"): "--rpc",
-    ("hydra-node", "volunteer", "start"): "--rpc",
-    ("hydra-node", "volunteer", "limits"): "--upload-limit",
 }
 
 

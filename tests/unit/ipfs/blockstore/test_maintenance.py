@@ -59,12 +59,12 @@ async def test_raising_the_quota_triggers_an_immediate_retry(tmp_path, monkeypat
         tried.set()
         store.put_all(dict.fromkeys(wanted, data))
 
-    store.set_quota(1)
+    store.read_quota = lambda: 1
     store.want(cid)
     os.utime(tmp_path, (0, 0))  # backdate, because mtime resolution is coarse
     async with running(store, FetchingReader(store, fetch)):
         await tried.wait()
-        store.set_quota(None)
+        store.read_quota = lambda: None
         await until(lambda: not store.wanted())
     assert store.get(cid) == data
 

@@ -253,7 +253,7 @@ def test_pin_changes_are_visible_across_processes(store):
 
 def test_a_write_past_the_quota_changes_nothing(tmp_path):
     store = BlockStore(tmp_path)
-    store.set_quota(CHUNK + 10)
+    store.read_quota = lambda: CHUNK + 10
     _put(store, b"12345")
     with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
         store.put_all({_raw(data): data for data in (b"small", b"x" * CHUNK, b"y")})
@@ -263,7 +263,7 @@ def test_a_write_past_the_quota_changes_nothing(tmp_path):
     _put(store, b"12345")
     _put(BlockStore(tmp_path), b"x" * CHUNK)  # by another process
     with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
-        _put(BlockStore(tmp_path), b"123456")
+        _put(BlockStore(tmp_path, store.read_quota), b"123456")
     store.gc()
     _put(store, b"123456")
 

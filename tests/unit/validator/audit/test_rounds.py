@@ -248,7 +248,8 @@ async def test_a_full_disk_burns_no_bond(job: RecordedJob) -> None:
     job.restart()
     job.accuse_file(job.add(b"evidence"))
     store = job.bench.services.host.store
-    store.set_quota(store.usage().size + 100_000)
+    quota = store.usage().size + 100_000
+    store.read_quota = lambda: quota
     round_ = await job.open_round()
     await round_.gather()
     assert not (await job.result(round_, vote_of(round_, (QUORUM, round_.holdings())))).penalties

@@ -152,10 +152,10 @@ async def test_local_errors_propagate_and_a_fault_survives_garbage_collection(
             patch.setattr(unixfs, "CHUNK_BYTES", 100)
             tiny_blocks = replace(revealed(GOOD), cid=str(cid := import_file(io.BytesIO(PACKED), source.store.put)))
         source.store.pin(cid)
-        host.store.set_quota(1)
+        host.store.read_quota = lambda: 1
         with pytest.raises(StorageError, match=r"bytes would exceed the|the disk has no"):
             await payloads(host).fetch([tiny_blocks])
-        host.store.set_quota(None)
+        host.store.read_quota = lambda: None
         await payloads(host).fetch([tiny_blocks])
         host.store.gc()
         source.store.discard(cid)
