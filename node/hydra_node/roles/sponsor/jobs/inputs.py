@@ -32,10 +32,10 @@ from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.export import check_destination
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.session.arguments import require_type
 from hydra_node.session.node import Node
 from hydra_node.session.session import Session
 from hydra_node.system import extras
+from hydra_node.system.options import require_type
 from hydra_node.system.sandbox.scratch import Scratch
 from hydra_node.system.terminal import pluralize
 

@@ -26,12 +26,12 @@ from hydra_node.roles.sponsor.jobs.plan import plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.runner.local_training import train_alone
-from hydra_node.session.arguments import require_type
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
+from hydra_node.system.options import require_type
 
 
 def plan_locally(session: Session, request: JobRequest) -> Plan:
