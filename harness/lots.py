@@ -15,7 +15,7 @@ from hydra_node.datasets import features, records
 from hydra_node.datasets.items import Item, numpy_dtype
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 
 Lot = list[Item]

@@ -17,8 +17,9 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Visitor
+from hydra_node.gateway.pay.ledger import PayoutBook
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
+from hydra_node.gateway.visitor import Visitor
 
 Behavior = Callable[[Gradient], Gradient | None]
 """What a phone makes of a correct result. None is no answer, now or later."""

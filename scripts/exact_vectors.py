@@ -12,9 +12,10 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add
 from hydra_node.compute.exact.constants import BLOCK
-from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, codes_and_scales, encode, widen
 

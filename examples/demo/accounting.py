@@ -8,8 +8,8 @@ from dataclasses import asdict, dataclass, replace
 from typing import Any, Self
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import ContractEvent, JobEvent
 
 ESCROW, STAKES = "JobEscrow", "StakeManager"
 ZERO_ADDRESS = "0x" + "0" * 40

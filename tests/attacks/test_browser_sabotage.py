@@ -15,7 +15,8 @@ from hydra_node.chain.contracts import actions
 from hydra_node.compute.engine.layout import MicroBatch
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Visitor, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
+from hydra_node.gateway.visitor import Visitor
 from hydra_node.p2p.tasks import in_background
 from tests.support.gateway import staked_nodes, start_staked
 from tests.support.training.trainers import Event, is_

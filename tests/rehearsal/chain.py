@@ -12,8 +12,8 @@ from pathlib import Path
 
 from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError

@@ -20,9 +20,9 @@ import pytest
 
 from harness.homes import Homes
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import JobEvent
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.events.base import JobEvent
 from hydra_node.models.huggingface import base_model
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.roles.sponsor.campaigns.review import moderation

@@ -23,7 +23,8 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from tests.support.paths import ROOT
 from tests.support.submissions import read_items
 from tests.support.validator.sponsor import Sponsor

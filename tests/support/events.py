@@ -4,7 +4,7 @@ import dataclasses
 import sys
 from typing import Any
 
-from hydra_node.chain.events.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.events.index import EventIndex
 
 LOCATION = {

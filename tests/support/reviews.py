@@ -14,8 +14,8 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from tests.support.ipfs.datasets import entry_of

@@ -8,10 +8,10 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
+from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth, poll_seconds
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError

@@ -1,4 +1,8 @@
-"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step."""
+"""The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
+
+Workers can lie about their timings, so `TelemetryCheck` compares each report with the leader's own step time before
+`BatchPlanner` passes it to the policy.
+"""
 
 import math
 import operator
@@ -14,9 +18,6 @@ from hydra_node.batching.policy import BatchPolicy, Equal, WaterFill
 from hydra_node.batching.telemetry import MAX_SAMPLES, MAX_SECONDS, Telemetry
 from hydra_node.batching.water_filling import Batch
 from hydra_node.errors import HydraError
-
-# Consistency checks on the timings that workers report.
-
 
 _UNEXPLAINED = 0.25  # of the step time
 
@@ -58,9 +59,6 @@ class TelemetryCheck(WorkerIndexed):
 def median(values: FloatArray) -> float:
     """Return the upper median of the non-NaN values, or NaN if there are none."""
     return float(np.sort(values)[np.count_nonzero(~np.isnan(values)) // 2])
-
-
-# The leader's batch planner: turns worker telemetry into local batch sizes for the next step.
 
 
 POLICIES: dict[str, Callable[[tuple[int, ...]], BatchPolicy]] = {"equal": Equal, "waterfill": WaterFill, "rl": Learned}

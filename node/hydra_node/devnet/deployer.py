@@ -10,8 +10,8 @@ from eth_account.hdaccount import generate_mnemonic
 from eth_account.types import Language
 
 from hydra_node.chain.addresses import parse_address
-from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.contracts import deploy, verification
+from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender

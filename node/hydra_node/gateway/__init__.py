@@ -1,5 +1,5 @@
 """The gateway, through which browsers without a wallet contribute data and computation.
 
-It may import the roles and everything below them. For data, start at `relayer.py`, whose routes are in `data.py`. For
-computation, start at `pool.py`, whose routes are in `compute.py`. The browser's side of both is in `static/`.
+Start at `service`, which assembles three parts: `data` relays submissions to campaigns, `compute` shares a trainer's
+work with browsers, and `pay` keeps their accounts. The browser's side is in `static/`.
 """

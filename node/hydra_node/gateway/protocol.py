@@ -19,7 +19,7 @@ from hydra_node.compute.engine.model import Gradient
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.errors import HydraError
-from hydra_node.gateway.pay.ledger import Visitor
+from hydra_node.gateway.visitor import Visitor
 
 MAX_HELLO_BYTES = 512
 _ASSIGNMENT = struct.Struct("<III")  # number, samples and parameter count; then the parameters and the micro-batch

@@ -1,10 +1,11 @@
 """Peer addresses: their multiaddr form, and their IP addresses on a socket of either family.
 
-The DHT listens on the same port number over UDP. A peer that is not directly dialable advertises a circuit relay
-address: `/ip4/198.51.100.7/tcp/4001/p2p/RELAY/p2p-circuit/p2p/PEER`. A bootstrap peer may have a name:
-`/dns/peer.example.org/tcp/4001/p2p/PEER`.
+A direct address is `/ip4/127.0.0.1/tcp/4001/p2p/PEER`. The DHT listens on the same port number over UDP. A peer that is
+not directly dialable advertises a circuit relay address: `/ip4/198.51.100.7/tcp/4001/p2p/RELAY/p2p-circuit/p2p/PEER`. A
+bootstrap peer may have a name: `/dns/peer.example.org/tcp/4001/p2p/PEER`.
 
-Dual-stack sockets use IPv4-mapped addresses (::ffff:192.0.2.1), which are converted at the socket boundary.
+Where the OS supports it, a socket bound to `::` serves both IPv4 and IPv6. Such sockets use IPv4-mapped addresses
+(::ffff:192.0.2.1), which are converted at the socket boundary.
 """
 
 import asyncio
@@ -20,9 +21,6 @@ import psutil
 
 from hydra_node.p2p.errors import InvalidAddressError, InvalidPeerIdError, PeerUnreachableError
 from hydra_node.p2p.identity import PeerId, parse_peer_id
-
-# Peer addresses in multiaddr form: `/ip4/127.0.0.1/tcp/4001/p2p/12D3KooW...`.
-
 
 ANY_IPV4 = "0.0.0.0"  # noqa: S104  used only once a peer is remote
 MAX_ADDRESS_TEXT = 256
@@ -196,9 +194,6 @@ def local_hosts(bound: str) -> list[str]:
     usable = [host for host in found if not host.is_link_local]
     usable.sort(key=lambda host: (host.is_loopback, host.version, not host.is_global))
     return [str(host) for host in usable]
-
-
-# Dual-stack sockets: where the OS supports it, a socket bound to `::` serves both IPv4 and IPv6.
 
 
 @lru_cache(maxsize=16)

@@ -1,7 +1,9 @@
 """The event loop, and the background tasks that run on it.
 
-Unlike asyncio.TaskGroup, the owner does not wrap errors in an ExceptionGroup, so the body of `async with
-PeerNode.start(...)` sees its own exceptions.
+The loop is uvloop where available, which takes a third less time per small message.
+
+A `TaskOwner` logs the failures of its tasks, and cancels them when it closes. Unlike asyncio.TaskGroup, it does not
+wrap errors in an ExceptionGroup, so the body of `async with PeerNode.start(...)` sees its own exceptions.
 """
 
 import asyncio
@@ -12,9 +14,6 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 log = logging.getLogger(__name__)
-
-
-# Background tasks that are canceled with their owner and whose failures are logged.
 
 
 _T = TypeVar("_T")
@@ -74,9 +73,6 @@ async def in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[
                 task.cancel()
     except ExceptionGroup as failed:
         raise failed.exceptions[0] from failed.exceptions[0].__cause__
-
-
-# Event loop selection: uvloop where available (a third less time per small message), otherwise asyncio's.
 
 
 T = TypeVar("T")

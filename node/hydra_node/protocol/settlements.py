@@ -6,10 +6,10 @@ from typing import Any, NamedTuple, Self
 
 import msgspec
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import AppealDecided, ResultProposed, RoundFailed, RoundSettled, VoteOpened
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, retained_until
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rewards import InvalidRewardsError, RewardTree
 from hydra_node.chain.rpc.clock import format_timestamp

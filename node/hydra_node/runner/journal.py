@@ -8,8 +8,9 @@ A journal is a folder with three kinds of file, each written atomically:
 
 Nothing in it is trusted. A state that is rebuilt from it counts only if it has the digest that the chain names.
 
-Validators follow a job in this way, and anyone who lacks the state at the head downloads it. A server only reads its
-disk, and a client checks what it gets against signatures or the chain.
+Peers ask each other for a journal's status and for ranges of its files. Validators follow a job in this way, and anyone
+who lacks the state at the head downloads it. A server only reads its disk, and a client checks what it gets against
+signatures or the chain.
 """
 
 import asyncio
@@ -51,9 +52,6 @@ from hydra_node.protocol.jobs.head import Head
 from hydra_node.protocol.jobs.pace import max_segment_steps
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 from hydra_node.system import filesystem
-
-# The files from which a trainer or a validator can return to the certified head, and which it serves to the others.
-
 
 FILE_NAME = re.compile(r"(state|step|view-[0-9]{1,10})-[0-9]{1,10}")
 
@@ -212,9 +210,6 @@ class Journal:
     def _delete(self, names: Iterable[str]) -> None:
         for name in list(names):
             filesystem.remove(self.folder / name)
-
-
-# Trainers and validators read each other's journals: a status, and ranges of files.
 
 
 RANGE_BYTES = 1 << 20

@@ -1,4 +1,8 @@
-"""The first batches of a loop. They reveal its modules, and whether its gradient can be averaged over members."""
+"""The first batches of a loop. They reveal its modules, and whether its gradient can be averaged over members.
+
+`DryRun` runs these batches. `LossObserver` records how the loop normalizes its loss, and `GradientGuard` whether it
+modifies gradients.
+"""
 
 import contextlib
 import inspect
@@ -15,9 +19,6 @@ from torch import Tensor, nn
 from torch.overrides import TorchFunctionMode
 
 from hydra_node.swarm.errors import CallOrderError, UnsupportedLoopError
-
-# Observation of the loop's body: how it normalizes its loss, and what it modifies.
-
 
 _LOSSES = {each: inspect.signature(each) for each in (nn.functional.cross_entropy, nn.functional.nll_loss)}
 
@@ -98,9 +99,6 @@ class GradientGuard:
 def checksum(tensor: Tensor) -> Tensor:
     """Return the bits of a tensor's sum, which also reveal changes through `.data` and are equal for NaN."""
     return tensor.detach().sum().float().view(torch.int32)
-
-
-# The first batches of a loop. They reveal its modules, and whether its gradient can be averaged over members.
 
 
 TOLERANCE = 5e-3

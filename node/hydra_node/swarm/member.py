@@ -1,4 +1,8 @@
-"""Fault-tolerant data-parallel training from an ordinary PyTorch loop."""
+"""Fault-tolerant data-parallel training from an ordinary PyTorch loop.
+
+`Swarm` is the interface for the loop. An `Accumulator` adds one process's micro-batches into its contribution to an
+all-reduce.
+"""
 
 import contextlib
 import math
@@ -25,8 +29,6 @@ from hydra_node.swarm.setup import Setup
 from hydra_node.swarm.update import NO_SCALER, Stateful, UpdateRule
 from hydra_node.swarm.workload import LocalBatch, LoopWorkload
 from hydra_node.system import allocator
-
-# Accumulation of one process's micro-batches into its contribution to an all-reduce.
 
 
 class Accumulator:
@@ -100,9 +102,6 @@ class Accumulator:
             model.add_status(result, self._share)
             result.gradient[:] = -change.gradient
             result.buffers[:] = change.buffers
-
-
-# Fault-tolerant data-parallel training from an ordinary PyTorch loop.
 
 
 _T = TypeVar("_T")

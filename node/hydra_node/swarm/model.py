@@ -2,6 +2,9 @@
 
 Every member steps its own torch optimizer with the same gradient, as under DistributedDataParallel. Buffers, such as
 BatchNorm's statistics, change in the forward pass: each member sends its change, undoes it, and applies the mean.
+
+One all-reduce carries a single vector, whose `Parts` are the gradient and everything else that members must agree on
+after the step.
 """
 
 import contextlib
@@ -22,9 +25,6 @@ from hydra_node.swarm.dry_run import GradientGuard, Modules, checksum
 from hydra_node.swarm.errors import SetupMismatchError, UnsupportedLoopError
 from hydra_node.swarm.job import SwarmJob
 from hydra_node.swarm.update import UpdateRule
-
-# The vector of one all-reduce: the gradient, and everything else that members must agree on after the step.
-
 
 _MIN_SPACED_LIMIT = 2**24
 
@@ -70,9 +70,6 @@ class VectorLayout:
     def split(self, vector: Vector) -> Parts:
         """Return views of a vector of `size` elements."""
         return Parts(vector[: self._elements], *np.split(vector[self._start :: self._stride], self._ends[:-1]))
-
-
-# The replicated state of a user's loop: its parameters, buffers, optimizers and schedulers.
 
 
 MONITOR = "monitor"

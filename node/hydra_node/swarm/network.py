@@ -1,4 +1,7 @@
-"""The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints."""
+"""The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints.
+
+A checkpoint holds the full training state on disk, so that training resumes even if all members stop at once.
+"""
 
 import asyncio
 import contextlib
@@ -30,9 +33,6 @@ from hydra_node.system import filesystem
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
 
 log = logging.getLogger(__name__)
-
-
-# On-disk checkpoint of the full training state, for resuming after all members stop at once.
 
 
 _DIGEST = 32
@@ -75,9 +75,6 @@ class LocalCheckpoint:
                 hasher.update(part)
                 file.write(part)
             file.write(hasher.digest())
-
-
-# The background thread of a `Swarm`, which runs its peer, the all-reduce and the checkpoints.
 
 
 LEAVE_TIMEOUT_SECONDS = 5.0

@@ -1,4 +1,7 @@
-"""How a user's loop applies a gradient: its optimizers and schedulers, and the state that goes with them."""
+"""How a user's loop applies a gradient: its optimizers and schedulers, and the state that goes with them.
+
+State dicts are serialized without pickle: tensors as safetensors, and the rest as tagged JSON.
+"""
 
 import json
 import logging
@@ -148,9 +151,6 @@ def _load_optimizer(optimizer: Optimizer, saved: dict[str, Any]) -> None:
         for name, value in slots.items():
             if isinstance(value, Tensor) and value.dim() > 1 and value.shape == parameter.shape:
                 slots[name] = torch.empty_like(parameter, dtype=value.dtype).copy_(value)
-
-
-# Serialization of torch's nested state dicts without pickle: tensors as safetensors, and the rest as tagged JSON.
 
 
 _CONTAINERS: dict[str, Callable[[list[Any]], Any]] = {

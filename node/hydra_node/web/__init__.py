@@ -1,4 +1,4 @@
-"""The node's two web pages: the private `dashboard`, and the public `gateway` through which browsers take part.
+"""What the dashboard and the gateway share: an HTTP `server`, and a `cache` that reads documents in the background.
 
-They may import the roles and everything below them, but not each other. Start at `server.py`, which serves both.
+Start at `server`. This package has no pages of its own.
 """

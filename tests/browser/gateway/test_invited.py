@@ -14,7 +14,8 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.roles.participant.invitation_links import key_of, new_link

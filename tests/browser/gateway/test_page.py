@@ -22,7 +22,8 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.gateway import protocol
 from hydra_node.gateway.pay import invitations
-from hydra_node.gateway.pay.ledger import Visitor, Work
+from hydra_node.gateway.pay.ledger import Work
+from hydra_node.gateway.visitor import Visitor
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser
 from tests.support.browser_job import program, samples
 from tests.support.home_link import HomeLink

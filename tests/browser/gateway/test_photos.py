@@ -15,9 +15,9 @@ import pytest
 from PIL import Image
 from playwright.sync_api import Page, expect
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets import images
 from hydra_node.datasets.items import pack
@@ -25,7 +25,8 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.terms import Offer

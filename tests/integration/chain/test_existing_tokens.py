@@ -23,8 +23,9 @@ from hydra_node.devnet.chains import LocalChain
 from hydra_node.errors import InvalidOptionError
 from hydra_node.gateway.data import permits
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Visitor, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.gateway.visitor import Visitor
 from hydra_node.protocol.terms import InvalidTermsError, Offer, check_campaign, default_bond
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.sponsor.jobs.price import parse_reward, quote

@@ -13,7 +13,7 @@ import pytest
 from eth_abi.abi import encode
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.contracts import HydraToken
+from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.rpc import outages
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time

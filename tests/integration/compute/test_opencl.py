@@ -12,8 +12,9 @@ import pytest
 from hydra_node import Client
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.exact import devices, self_test
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.execution import CPU, DeviceError, executor
+from hydra_node.compute.exact.execution import CPU, DeviceError
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.opencl import source
 from hydra_node.compute.exact.weights import Encoding, encode

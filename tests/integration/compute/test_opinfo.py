@@ -13,7 +13,7 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_leaves, tree_map_only
 
-from hydra_node.compute.exact import execution, tracing
+from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.compute.fidelity.unrounded import UnroundedExecutor
 from hydra_node.errors import HydraError
@@ -88,7 +88,7 @@ def judge(info, sample):
     if "key" in graph.inputs:
         return "random"
     trainable, frozen = tracing.state(call)
-    executor = execution.executor(frozen | constants)
+    executor = backends.executor(frozen | constants)
     if any(node.operator is Operator.MATMUL for node in graph.nodes):
         # A tolerance that allowed for 12-bit operands would hide a wrong lowering.
         executor = UnroundedExecutor(frozen | constants, "cpu")

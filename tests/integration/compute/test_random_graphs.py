@@ -4,7 +4,8 @@ import pytest
 from blake3 import blake3
 
 from harness.browser_engine import Brand, browser_engine
-from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.backends import executor
+from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator
 from hydra_node.gateway.compute.download import Check, prepare_download

@@ -14,8 +14,9 @@ from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.tx.outbox import OutboxEntry
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Visitor, Work, ledger_path
+from hydra_node.gateway.pay.ledger import PayoutBook, Work, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
+from hydra_node.gateway.visitor import Visitor
 from tests.support.validator.validators import HYDRA, World, quiet, running_world
 
 pytestmark = pytest.mark.slow

@@ -11,9 +11,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Committed, RoundOpened
 from hydra_node.chain.contracts import actions, lifecycle
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rewards import claim
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack

@@ -208,6 +208,6 @@ async def test_a_job_with_too_many_operations_is_declined_before_it_runs(
 ) -> None:
     changes: Any = {"hidden": (1000, 1000), "global_batch": 1 << 20, "steps": 1}
     async with audited_job(world, {}, rate=1, window=60, **changes) as job:
-        sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.execution.executor", "", "crash"))
+        sabotage(monkeypatch, world.folder, ("hydra_node.compute.exact.backends.executor", "", "crash"))
         with pytest.raises(UnsuitableJobError, match="an audit may take"):
             await judge_of(job).assess()

@@ -14,6 +14,7 @@ from typing import Any, cast
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.bindings.events import (
     Accepted,
     Allocated,
@@ -29,7 +30,6 @@ from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, JobTerms, R
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Review, Role, State
-from hydra_node.chain.events.base import ContractEvent, E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.ipfs.blockstore.store import BlockStore

@@ -21,9 +21,10 @@ from hydra_node.datasets import campaign_manifest, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.keyring import KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from hydra_node.chain.events.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.events.logs import EventLog
 from hydra_node.chain.events.store import EventStore
 

@@ -6,7 +6,8 @@ import numpy as np
 import torch
 
 from hydra_node.compute.exact import tracing
-from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.backends import executor
+from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.symbolic import to_array
 
 

@@ -11,7 +11,7 @@ from unittest import mock
 import pytest
 
 from hydra_node.compute.exact import self_test
-from hydra_node.compute.exact.execution import executor
+from hydra_node.compute.exact.backends import executor
 from tests.support.exact.random_graphs import random_graph
 
 DEVICE = "opencl:0"

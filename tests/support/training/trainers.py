@@ -13,12 +13,12 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from hydra_node.allreduce.core.record import StepRecord
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.deploy import Funds, Parameters, fund
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet

@@ -14,12 +14,12 @@ import numpy as np
 
 from examples.demo.adversaries.gradients import Adversary
 from examples.demo.adversaries.trainer import CheatingWorkload
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.events import Accepted, Accused, JobEnded, ResultProposed, RoundSettled
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import E
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.compute.engine.state import TrainState

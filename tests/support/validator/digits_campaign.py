@@ -8,7 +8,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission
 
 SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, classes=10)

@@ -8,9 +8,9 @@ from unittest.mock import AsyncMock, MagicMock
 
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.structs import Certificate, Launch, Result, TrainingTerms
 from hydra_node.chain.enums import Review
-from hydra_node.chain.events.base import E
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.datasets import sharded

@@ -6,7 +6,7 @@ import numpy as np
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from tests.support.training.pretrained import save_model

@@ -14,15 +14,16 @@ CONTRACTS = ROOT / "contracts"
 @needs_dev_tools
 def test_bindings_are_up_to_date() -> None:
     """When this fails: python -m scripts.generate_bindings."""
-    present = {path.name: path.read_text(encoding="utf-8") for path in generate_bindings.BINDINGS.glob("*.py")}
-    assert present == generate_bindings.render_all()
+    wanted = generate_bindings.render_all()
+    assert {path: path.read_text(encoding="utf-8") for path in wanted} == wanted
 
 
 @cache
 def production_source() -> str:
     folders = ("node/hydra_node", "validator/hydra_validator", "examples/demo")
     paths = [path for folder in folders for path in (ROOT / folder).rglob("*.py")]
-    return "\n".join(path.read_text(encoding="utf-8") for path in paths if path.parent != generate_bindings.BINDINGS)
+    generated = {generate_bindings.CONTRACTS_FILE, *generate_bindings.BINDINGS.glob("*.py")}
+    return "\n".join(path.read_text(encoding="utf-8") for path in paths if path not in generated)
 
 
 def test_every_bound_function_is_used() -> None:

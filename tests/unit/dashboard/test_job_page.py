@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from harness.data import UNKNOWN_DIGEST
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     Accused,
     BondForfeited,
@@ -20,7 +21,6 @@ from hydra_node.chain.bindings.events import (
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.contracts.projection import Projection
 from hydra_node.chain.enums import Kind
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rewards import NO_ROOT
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.dashboard import pages

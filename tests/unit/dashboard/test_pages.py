@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     CampaignOpened,
     Committed,
@@ -20,7 +21,6 @@ from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Resu
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
 from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView

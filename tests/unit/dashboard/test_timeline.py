@@ -4,8 +4,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import PeerBound, TrainerJoined
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.dashboard.timeline import SegmentSummary, spans_of, timeline
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import sign_binding

@@ -9,7 +9,7 @@ from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.ipfs.ipld import dag
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from tests.support.items import from_arrays
 
 DIGITS = Schema("u1", (2, 2), 16, 10)

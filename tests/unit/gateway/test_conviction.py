@@ -11,7 +11,7 @@ import pytest
 
 from harness.virtual_phones import invite, visitor
 from hydra_node.chain.bindings import events
-from hydra_node.chain.events.base import ContractEvent
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.gateway.pay import payouts
 from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.pay.ledger import PayoutBook, Work

@@ -13,7 +13,8 @@ from harness.virtual_phones import invite, visitor
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.bonds import WageTerms, check_probability
-from hydra_node.gateway.pay.ledger import ABSENCE_SECONDS, MAX_POSITIONS, PayoutBook, Unchecked, Visitor, Work
+from hydra_node.gateway.pay.ledger import ABSENCE_SECONDS, MAX_POSITIONS, PayoutBook, Unchecked, Work
+from hydra_node.gateway.visitor import Visitor
 
 RATE, WAGE, LIABILITY = 10, 9, 900
 TERMS = WageTerms(RATE, LIABILITY, commission=1000)

@@ -1,4 +1,4 @@
-"""The replays that a member owes, and how far it may certify meanwhile. Sans-IO; `now` is in monotonic seconds.
+"""Which steps a member replays, and how far it may certify meanwhile. Sans-IO; `now` is in monotonic seconds.
 
 Replays run in the background, so a cheat is paid until one has finished. And a cheat is fast, since it computes
 nothing: it could have a whole job certified during the first replay, and lose only one stake.
@@ -11,8 +11,9 @@ stake of hours and steps of minutes, honest trainers do not reach the limit.
 Many identities could each stay below it, and together outrun a member until its backlog is full. So certificates also
 never run further ahead of the expected replays than a part of a backlog.
 
-Sampling serves two purposes. For *deterrence*, each contribution is drawn with a probability that follows its pay, and
-one honest member suffices. For *coverage*, whole steps with their sums are drawn, and the members share that work.
+`Sampling` draws the replays from the signed record and the member's secret. It serves two purposes. For *deterrence*,
+each contribution is drawn with a probability that follows its pay, and one honest member suffices. For *coverage*,
+whole steps with their sums are drawn, and the members share that work.
 """
 
 import hmac
@@ -26,8 +27,6 @@ from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs import deterrence, estimate
 from hydra_validator.audit.timing import AuditTiming
-
-# Which parts of a step a member replays. Pure functions of the signed record and of the member's secret.
 
 
 class StepWork(NamedTuple):
@@ -96,9 +95,6 @@ class Sampling:
     def _uniform(self, subject: bytes) -> float:
         """Return a number in [0, 1) that nobody can predict without the secret."""
         return int.from_bytes(hmac.digest(self.secret, subject, "sha256")[:6]) / 2**48
-
-
-# The replays that a member owes, and how far it may certify meanwhile. Sans-IO; `now` is in monotonic seconds.
 
 
 PACE_MARGIN = 1.25

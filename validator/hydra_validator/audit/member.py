@@ -1,7 +1,8 @@
 """What a committee member does for a training job between its rounds: follow, replay, and certify or accuse.
 
 A member that returns to the head needs only the state there. But cheats can make it return, by forcing a restart while
-it is behind, or by showing it a rival branch. The steps in between are paid, so they must not escape its draws.
+it is behind, or by showing it a rival branch. The steps in between are paid, so `MissedSteps` draws replays from them
+too.
 """
 
 import asyncio
@@ -43,8 +44,6 @@ from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Pass
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
-
-# Draw from the certified steps that a member has not followed.
 
 
 class MissedSteps:
@@ -128,9 +127,6 @@ class MissedSteps:
         self.step = step
         self._state = state
         self._followed = {number: record for number, record in self._followed.items() if number > step}
-
-
-# What a committee member does for a training job between its rounds: follow, replay, and certify or accuse.
 
 
 @dataclass

@@ -1,8 +1,8 @@
 """The result of a training job's round: who is paid, who is slashed, and which accusations fail. Pure functions.
 
-A report holds the outcome of everything that runs the model: the replay of each accusation, and the model's CID. A jury
-adopts the outcomes that a quorum has reported, so its ballots need no replay and no state. However slow those are, and
-whomever they were shown to, honest jurors cast the same ballot.
+Each voter's report holds the outcome of everything that runs the model: the replay of each accusation, and the model's
+CID. A jury adopts the outcomes that a quorum has reported, so its ballots need no replay and no state. However slow
+those are, and whomever they were shown to, honest jurors cast the same ballot.
 """
 
 from collections import Counter
@@ -162,9 +162,6 @@ def _statements(inputs: RoundInputs) -> tuple[TrainerStatement, ...]:
         if samples or offense_text:
             statements.append(TrainerStatement(account, str(peer), samples, offense_text))
     return tuple(statements)
-
-
-# What voters report about a training round, and what follows from their reports. Everything here is pure.
 
 
 T = TypeVar("T")

@@ -1,4 +1,7 @@
-"""What a validator needs to compute for one job: its inputs, its journal, and a sandbox with its model."""
+"""What a validator needs to compute for one job: its inputs, its journal, and a sandbox with its model.
+
+The checks of whether this validator can audit a job at all come first. They raise UnsuitableJobError.
+"""
 
 import asyncio
 import contextlib
@@ -45,9 +48,6 @@ from hydra_validator.committee.files import read_chunks
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.committee.retention import input_tag, keep_as
-
-# Whether this validator can audit a training job. All functions may raise UnsuitableJobError.
-
 
 _SLOWEST_READING = 10**4  # bytes of samples per second
 _SLOWEST_LOADING = 10**6  # bytes of memory per second
@@ -140,9 +140,6 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
             remedy="raise --window, or lower --max-length",
         )
     return samples_per_s
-
-
-# What a validator needs to compute for one job: its inputs, its journal, and a sandbox with its model.
 
 
 TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue

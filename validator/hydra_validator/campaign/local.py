@@ -17,7 +17,8 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
-from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, located_items, to_items
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup

@@ -17,12 +17,12 @@ from msgspec import structs
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.structs import Ballot, Job
 from hydra_node.chain.contracts import actions, beacon, lifecycle
 from hydra_node.chain.contracts.base import Contract
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
-from hydra_node.chain.events.base import E
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
 from hydra_node.events import Appealed, Collected, Event, Notice

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import features, items
 from hydra_node.datasets.columns import Column
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 WRONG_SHAPE = "wrong-shape"
 NOT_FINITE = "not-finite"

@@ -15,7 +15,8 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
 from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
-from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models

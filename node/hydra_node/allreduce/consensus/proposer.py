@@ -3,9 +3,10 @@
 Attempt a belongs to member a mod n of the view. Attempt 0 is the leader's and skips phase 1, since no earlier vote can
 exist. Later attempts first collect promises from a quorum and re-propose the latest value that may have been chosen.
 
-An owner's report does not show whether the contributor withheld its shard or the owner discarded it. So the leader asks
-the contributor for the whole vector, and relays the right shard to each owner whose receipt disagrees with that copy.
-An owner that still disagrees is at fault, and the attempt is repeated without it.
+The proposer also settles *disputes* over contributions that shard owners omit or reject. An owner's report does not
+show whether the contributor withheld its shard or the owner discarded it. So the leader asks the contributor for the
+whole vector, and relays the right shard to each owner whose receipt disagrees with that copy. An owner that still
+disagrees is at fault, and the attempt is repeated without it.
 """
 
 import math
@@ -45,9 +46,6 @@ from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.vectors import NORM_SLACK
 from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
-
-# The leader's check of contributions that shard owners omit or reject.
-
 
 MAX_DISPUTES = 4
 """Vectors that the leader fetches per attempt."""
@@ -163,9 +161,6 @@ def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
     # Norms, unlike sums, are not bit-identical between machines, and rounding must not cost an owner its shard.
     close = math.isclose(reported.squared_norm, expected.squared_norm, rel_tol=NORM_SLACK - 1)
     return close and msgspec.structs.replace(reported, squared_norm=expected.squared_norm) == expected
-
-
-# The Paxos proposer for one slot: plans and proposes steps and view changes, and replaces a failed leader.
 
 
 T = TypeVar("T")

@@ -1,5 +1,7 @@
 """Both sides of bringing a member up to date whose training state is missing, has diverged, or is too old.
 
+`Donor` serves log entries and snapshots while training continues, and `StateTransfer` receives a snapshot.
+
 The member downloads a *snapshot* of the state from one peer, its *donor*, so it is clear who is to blame for a bad one:
 
     _Idle --request--> _Requested --usable offer--> _Downloading --last chunk--> _Idle
@@ -26,9 +28,6 @@ from hydra_node.allreduce.errors import CollectiveError
 from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
 
 log = logging.getLogger(__name__)
-
-
-# The serving side of catch-up: log entries and snapshots for peers that are behind, while training continues.
 
 
 BATCH_BYTES = 4 * 1024 * 1024  # of results in one response, unless a single one is larger
@@ -169,9 +168,6 @@ class Donor:
         log.needed_from = min(log.needed_from, height)
         proof = msg.pack_entries(log.proof(snapshot.commit_point))
         self._context.send((peer,), msg.StateOffer(step=snapshot.step, size=len(snapshot.state), payload=proof))
-
-
-# Replaces a member's training state when it is missing, has diverged, or is too old for the log to bring up to date.
 
 
 SNAPSHOT_TIMEOUT_HEARTBEATS = 20

@@ -2,6 +2,9 @@
 
 collective = Collective(node, identity, swarm_id, workload, Options(min_members=3), policy=TRUSTED_PEERS)
 await collective.run(until_step=1000, eject=is_banned)
+
+Vectors come from a `BufferPool` and are reused across steps, since faulting in fresh pages costs more than filling
+them.
 """
 
 import asyncio
@@ -54,9 +57,6 @@ from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 from hydra_node.system.logs import bind_context
 
 log = logging.getLogger(__name__)
-
-
-# Memory for vectors, reused across steps, since faulting in fresh pages costs more than filling them.
 
 
 MAX_ATTEMPTS = 2
@@ -138,9 +138,6 @@ def reduce_shard(work: Sum, out: Vector, codec: Codec) -> Piece:
         codec.round(chunk, (rounding_key(work.step), work.position.start + at))
 
     return measure(out, work.position.size, fill)
-
-
-# The asyncio driver: sockets, timers and workload calls for the protocol in `member.Member`.
 
 
 MIN_DISCOVERY_SECONDS = 0.25

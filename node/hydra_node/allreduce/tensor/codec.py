@@ -4,7 +4,8 @@ The producer of a contribution or result quantizes it once, and it remains a flo
 lossless, so digests, sums and votes work as for any other vector. Rounding is stochastic (Alistarh et al. 2017, QSGD)
 and seeded, so it is unbiased without any carried state, and an auditor's replay rounds to the same bits.
 
-The bytes are scanned once, off the event loop. After that the protocol handles only digests and norms.
+Members exchange and reduce a vector in slices, each a `Piece`. Its bytes are scanned once, off the event loop. After
+that the protocol handles only digests and norms.
 """
 
 import io
@@ -19,8 +20,6 @@ from blake3 import blake3
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, raw
-
-# Vector slices with per-chunk digests and norms: the unit that members exchange and reduce.
 
 
 class Piece:
@@ -90,9 +89,6 @@ def join(pieces: Sequence[Piece]) -> Vector:
 
 def _address(vector: Vector) -> int:
     return int(vector.__array_interface__["data"][0])
-
-
-# Vector quantization for slow links.
 
 
 BLOCK = 128
@@ -234,9 +230,6 @@ def _dequantize(levels: Vector, scales: Vector) -> Vector:
 
 
 CODECS: dict[str, Codec] = {"fp32": Fp32(), "int8": Blockwise(8), "int4": Blockwise(4)}
-
-
-# Chunkwise quantization and serialization of vectors and their slices.
 
 
 class VectorFormat(NamedTuple):

@@ -3,8 +3,8 @@
 from dataclasses import dataclass
 
 from hydra_node.chain.bindings import structs
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.enums import Kind, Review, Role, State
-from hydra_node.chain.events.base import ContractEvent, JobEvent
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,10 +12,10 @@ import msgspec
 from requests.utils import DEFAULT_CA_BUNDLE_PATH
 
 from hydra_node.chain.abi.reverts import RevertedError
-from hydra_node.chain.bindings.contracts import DrandBeacon
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import DrawRequested
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.events.base import ContractEvent
+from hydra_node.chain.contracts.generated import DrandBeacon
 from hydra_node.errors import HydraError
 
 _EVMNET = "04f1e9062b8a81f848fded9c12306733282b2727ecced50032187751166ec8c3"

@@ -9,7 +9,10 @@ from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import explaining_reverts
 from hydra_node.chain.amounts import Currency
-from hydra_node.chain.bindings.contracts import (
+from hydra_node.chain.contracts.base import Contract, require_sender
+from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.chain.contracts.erc20 import read_currency
+from hydra_node.chain.contracts.generated import (
     Committees,
     HydraToken,
     JobEscrow,
@@ -19,9 +22,6 @@ from hydra_node.chain.bindings.contracts import (
     TrainingRegistry,
     Voting,
 )
-from hydra_node.chain.contracts.base import Contract, require_sender
-from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
 from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.events.logs import EventLog, LogDecoder

@@ -1,4 +1,4 @@
-"""A job's state as recorded by events, and the permissionless call that advances it (docs/protocol.md)."""
+"""A job's state as recorded by events, its phase as users see it, and the permissionless call that advances it."""
 
 import asyncio
 from collections.abc import Callable
@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.events import Declined, JobOpened, JobUpdated, RoundSettled
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.enums import Kind, Stage, State
-from hydra_node.chain.events.base import E
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import poll_seconds
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
@@ -128,9 +128,6 @@ def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
     if event is None:
         raise no_such_job(job_id)
     return event
-
-
-# Display names and phases of campaigns and training jobs.
 
 
 TRAINING = "training"

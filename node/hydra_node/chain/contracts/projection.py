@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 

@@ -19,7 +19,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from cachetools import LRUCache
 
-from hydra_node.chain.events.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent, E
 
 SAVED_STATES = 8
 """The states kept of each fold. A query or a reorg that reaches behind all of them folds from the start."""

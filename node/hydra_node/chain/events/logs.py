@@ -1,4 +1,4 @@
-"""Fetching and decoding of a deployment's event logs.
+"""Fetching and decoding of a deployment's event logs, with evidence that none is missing.
 
 A node that lacks the end of a range may answer for the blocks that it has, without an error. The query therefore also
 asks for a *witness*: the last log of the range, from whichever contract, found through headers and receipts. An answer
@@ -25,15 +25,12 @@ from eth_utils.abi import event_abi_to_log_topic
 from hydra_node.chain.abi.artifacts import field_name, load
 from hydra_node.chain.abi.codec import from_abi, offline_web3
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.schema import to_int
 from hydra_node.errors import HydraError
-
-# Evidence that an answer to `eth_getLogs` is complete.
-
 
 RECENT_BLOCKS = 1_024
 """How far below the head a range needs a witness."""
@@ -145,9 +142,6 @@ def _may_have_logs(block: Mapping[str, Any]) -> bool:
 
 def _identity(log: Log) -> tuple[int, int, str]:
     return to_int(log["blockNumber"]), to_int(log["logIndex"]), log["blockHash"]
-
-
-# Fetching and decoding of a deployment's event logs.
 
 
 CHUNK_BLOCKS = 2_000

@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.database import open_database, transaction
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import EventIndex
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.rpc.schema import LOG_FIELDS

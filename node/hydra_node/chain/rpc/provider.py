@@ -8,8 +8,11 @@ first use and after every failure.
 A signed transaction that may have arrived is never retried here, because Ganache executes a duplicate that arrives
 while the original is being mined. `Sender` first checks whether the node has it.
 
-The connection remembers the highest block that it has seen, as a head, in a receipt or in the event store. A lower
-head is not an answer. A read of the "latest" state names the head by number, so a node that lacks it must fail.
+Reads never go back in time, although each may reach another node and any node may lag. The connection remembers the
+highest block that it has seen, as a head, in a receipt or in the event store. A lower head is not an answer. A read of
+the "latest" state names the head by number, so a node that lacks it must fail.
+
+Times are in seconds.
 """
 
 from __future__ import annotations
@@ -41,9 +44,6 @@ from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_i
 from hydra_node.chain.rpc.transport import HttpEndpoint
 
 log = logging.getLogger(__name__)
-
-
-# Endpoint selection for failover, as pure functions of immutable state. Times are in seconds.
 
 
 INITIAL_COOLDOWN = 1.0
@@ -130,12 +130,6 @@ class EndpointPool:
 
     def _with(self, index: int, endpoint: EndpointState) -> EndpointPool:
         return replace(self, states=(*self.states[:index], endpoint, *self.states[index + 1 :]))
-
-
-# A web3.py provider that retries requests and fails over between HTTP endpoints.
-
-
-# Reads that never go back in time, although each request may reach another node and any node may lag.
 
 
 Ask = Callable[[str, Sequence[Any]], Any]
@@ -242,9 +236,6 @@ def _view(ask: Ask, call: dict[str, str], head: Any) -> str:
     if not any(answer[_WORD : 2 * _WORD]):
         raise RpcError("eth_call", {"code": REVERTED, "message": "execution reverted", "data": output})
     return output
-
-
-# A web3.py provider that retries requests and fails over between HTTP endpoints.
 
 
 INITIAL_TIMEOUT = 2.0

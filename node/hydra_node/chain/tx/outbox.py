@@ -33,9 +33,6 @@ from hydra_node.system import filesystem
 log = logging.getLogger(__name__)
 
 
-# Local housekeeping that must not hide a transaction's outcome.
-
-
 @contextmanager
 def cleaning_up(warning: str) -> Iterator[None]:
     """Log `warning` if the block fails, because a caller who saw an error after a payment would pay again."""
@@ -43,9 +40,6 @@ def cleaning_up(warning: str) -> Iterator[None]:
         yield
     except (OSError, HydraError) as error:
         log.warning("%s: %s", warning, error)
-
-
-# The durable transaction outbox of one account, stored in SQLite.
 
 
 SCHEMA_VERSION = 3

@@ -2,7 +2,7 @@
 
 A call is executed at most once because it gets a nonce at most once. `Sender.submit` is the only place that assigns
 one, and it first looks for the call in the outbox. Everything after it resends the same bytes or signs a replacement
-with the same nonce.
+with the same nonce. Processes that share a state directory allocate nonces under one lock file.
 
 The response to a broadcast decides nothing. Even an error such as "nonce too low" or "insufficient funds" may refer to
 a copy that a proxy has already delivered. Outcomes come from blocks alone; see `Tracker`.
@@ -56,9 +56,6 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
 
 log = logging.getLogger(__name__)
-
-
-# Nonce allocation across the processes that share a state directory, using a lock file and the outbox.
 
 
 _POLL_SECONDS = 0.01
@@ -117,9 +114,6 @@ def _holds_its_nonce(rpc: Rpc, address: str, entry: OutboxEntry) -> bool:
     assert entry.block is not None
     block = rpc.find_full_block(entry.block)
     return block is not None and block.find(address, entry.nonce) is not None
-
-
-# Transaction sending: simulate, sign under the account lock, broadcast, and wait for the outcome.
 
 
 POLL_SECONDS = 0.1

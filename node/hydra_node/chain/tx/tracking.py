@@ -1,5 +1,7 @@
 """The outcome of transactions, simulated or read from the chain. This needs no key and sends nothing.
 
+A call is simulated before it is signed, to find its gas limit, and after it has failed, to find the reason.
+
 Every response may come from a different node, and any node may lag. A missing receipt therefore proves nothing, even
 if the nonce is used. A transaction has failed only if a final block shows that it reverted, or contains another
 transaction with its nonce.
@@ -32,9 +34,6 @@ from hydra_node.chain.tx.transactions import (
 
 if TYPE_CHECKING:
     from web3.types import BlockIdentifier, TxReceipt
-
-
-# Dry runs of a call: before it is signed, to find its gas limit; after it has failed, to find the reason.
 
 
 MAX_TRANSACTION_GAS = 2**24  # EIP-7825
@@ -87,9 +86,6 @@ def explain_failure(rpc: Rpc, sender: str, call: ContractCall, receipt: Mapping[
 
 def _fields(sender: str, call: ContractCall) -> Any:
     return {"from": to_checksum_address(sender), **call.fields()}
-
-
-# The outcome of signed transactions, read from the chain. This needs no key and sends nothing.
 
 
 class Tracker:

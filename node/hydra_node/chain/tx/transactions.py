@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.amounts import format_coin
-from hydra_node.chain.events.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE

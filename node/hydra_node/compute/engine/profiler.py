@@ -17,7 +17,7 @@ from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.manifest import cut
 from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.exact.execution import memory_bytes
+from hydra_node.compute.exact.backends import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.optim.optimizers import build_inner

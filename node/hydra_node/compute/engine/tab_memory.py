@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from hydra_node.compute.engine.program import Program
-from hydra_node.compute.exact.execution import memory_bytes
+from hydra_node.compute.exact.backends import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.errors import UnsupportedModelError

@@ -18,8 +18,9 @@ from types import ModuleType
 import numpy as np
 
 from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor, executor
+from hydra_node.compute.exact.execution import CPU, REFERENCE, DeviceError, Executor
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Frozen
 from hydra_node.errors import HydraError
@@ -88,7 +89,7 @@ def require_present(requested: str) -> None:
 def tested_executor(
     frozen: Mapping[str, Frozen], requested: str = CPU, threads: int = 1, *, cache_weights: bool = True
 ) -> Executor:
-    """Create an executor like `execution.executor`, but use an OpenCL device only for as long as it proves right.
+    """Create an executor like `backends.executor`, but use an OpenCL device only for as long as it proves right.
 
     Otherwise a warning is logged, and the CPU does the work. The executor never raises DeviceError.
 

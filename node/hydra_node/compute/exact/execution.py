@@ -2,13 +2,13 @@
 
 import abc
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 
 import numpy as np
 
 from hydra_node.compute.exact.graph import Array, DType, Graph, TensorType
-from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen
+from hydra_node.compute.exact.weights import CompactWeight, Frozen
 from hydra_node.errors import HydraError
 
 CPU = "cpu"
@@ -28,7 +28,7 @@ class DeviceError(HydraError):
 
 
 class Executor(abc.ABC):
-    """Runs the graphs of one model. It is not thread-safe. Create it with `executor`.
+    """Runs the graphs of one model. It is not thread-safe. Create it with `backends.executor`.
 
     Attributes:
         device: The name of the device on which the next graph will run.
@@ -90,56 +90,3 @@ def _check_arrays(types: Mapping[str, TensorType], arrays: Mapping[str, Frozen])
             dtype = str(array.dtype)
         if (dtype, array.shape) != expected:
             raise HydraError(f"{name!r} is {dtype}{list(array.shape)}", expected=str(expected))
-
-
-def executor(
-    frozen: Mapping[str, Frozen], device: str = CPU, threads: int = 1, *, cache_weights: bool = True
-) -> Executor:
-    """Create an executor, and trust its device. `devices.tested_executor` does not.
-
-    Args:
-        frozen: The inputs that never change.
-        device: `CPU`, `REFERENCE`, or an OpenCL device such as "opencl:0".
-        threads: The number of threads that the fused kernels use.
-        cache_weights: Whether they keep the frozen operands of products in quantized form, which takes about 4 bytes
-            for each element. Otherwise those are quantized for each product, which takes longer.
-
-    Raises:
-        DeviceError: The OpenCL device does not exist, or cannot compile the kernels.
-    """
-    # Each implementation needs one of Numba, torch and pyopencl, which are slow to import or optional.
-    if device == CPU:
-        from hydra_node.compute.exact.fused.executor import FusedExecutor
-
-        return FusedExecutor(frozen, threads, cache_weights)
-    if device == REFERENCE:
-        from hydra_node.compute.exact.reference import ReferenceExecutor
-
-        return ReferenceExecutor(frozen, REFERENCE)
-    from hydra_node.compute.exact.opencl.executor import OpenCLExecutor
-
-    return OpenCLExecutor.on(device, frozen)
-
-
-def memory_bytes(
-    graphs: Iterable[Graph],
-    frozen_names: Collection[str],
-    encodings: Mapping[str, Encoding] | None = None,
-    *,
-    cache_weights: bool = True,
-) -> int:
-    """Count, without running anything, what a CPU executor allocates for `graphs` besides inputs and totals.
-
-    Args:
-        graphs: The graphs that one executor runs.
-        frozen_names: The names of its frozen inputs.
-        encodings: How they are stored. The default is 32 bits.
-        cache_weights: As for `executor`.
-    """
-    from hydra_node.compute.exact.fused import planner
-
-    plans = [planner.plan(graph, frozen_names, encodings, cache_weights=cache_weights) for graph in graphs]
-    derived = {slot for plan in plans for slot in plan.slots if isinstance(slot, planner.DerivedWeight)}
-    arena = max((plan.arena_bytes for plan in plans), default=0)
-    code = sum(plan.code.nbytes for plan in plans)
-    return arena + code + sum(weight.nbytes for weight in derived)

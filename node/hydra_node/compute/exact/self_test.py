@@ -13,7 +13,8 @@ import msgspec
 import numpy as np
 from blake3 import blake3
 
-from hydra_node.compute.exact.execution import CPU, executor
+from hydra_node.compute.exact.backends import executor
+from hydra_node.compute.exact.execution import CPU
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import Encoding, Frozen, encode
 from hydra_node.errors import HydraError

@@ -20,7 +20,7 @@ from torch.nn import functional
 from torch.utils._mode_utils import no_dispatch
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from hydra_node.compute.exact import execution
+from hydra_node.compute.exact import backends
 from hydra_node.compute.exact.attention import chunked_attention
 from hydra_node.compute.exact.builder import Builder, UnsupportedOperatorError, Value, ValueKind
 from hydra_node.compute.exact.graph import Array, Shape, contiguous_strides
@@ -361,7 +361,7 @@ def _compute_if_known(value: Value) -> Array | None:
     graph = value.builder.finish({"result": value})
     if not graph.inputs.keys() <= value.builder.constants.keys():
         return None
-    return execution.executor(value.builder.constants).run(graph, {})["result"]
+    return backends.executor(value.builder.constants).run(graph, {})["result"]
 
 
 def _known_content(tensor: Tensor) -> Array | None:

@@ -9,7 +9,7 @@ from torch import Tensor
 from torch._ops import OpOverload
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from hydra_node.compute.exact import execution, tracing
+from hydra_node.compute.exact import backends, tracing
 from hydra_node.compute.exact.builder import Builder, Value
 from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.compute.exact.lowering.randomness import KeyedRandom
@@ -114,7 +114,7 @@ def _draw(draws: Draws, func: OpOverload, args: Sequence[Any], kwargs: Mapping[s
         traced = func(*(symbols.get(f"argument/{place}", each) for place, each in enumerate(args)), **kwargs)
     graph = builder.finish({str(place): recorder.value(each) for place, each in enumerate(_as_tuple(traced))})
     inputs = {name: to_array(tensor) for name, tensor in tensors.items() if name in graph.inputs}
-    outputs = execution.executor(builder.constants).run(graph, inputs | {"key": draws.keys})
+    outputs = backends.executor(builder.constants).run(graph, inputs | {"key": draws.keys})
 
     results = func(*args, **kwargs)
     for result, output in zip(_as_tuple(results), outputs.values(), strict=True):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from hydra_node.compute.exact import execution
+from hydra_node.compute.exact import backends
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.compute.optim.loops import Vector, sum_of_squares
 
@@ -40,7 +40,7 @@ class Matrix(NamedTuple):
         """The memory that orthogonalizing it takes."""
         short, long = sorted((self.rows, self.columns))
         graphs = [_product_graph(short, long, short), _product_graph(short, short, long)]
-        return execution.memory_bytes(graphs, ()) + _TEMPORARIES * 4 * short * long
+        return backends.memory_bytes(graphs, ()) + _TEMPORARIES * 4 * short * long
 
     def view(self, vector: Vector) -> Vector:
         """Return its part of `vector`, with the shape (rows, columns)."""
@@ -52,7 +52,7 @@ def orthogonalize(matrix: Vector, threads: int = 1) -> Vector:
     """Approximate U V^T for `matrix` = U S V^T by Newton-Schulz iteration, with the same bits on every machine."""
     if matrix.shape[0] > matrix.shape[1]:
         return orthogonalize(matrix.T, threads).T  # keeps the Gram matrix small
-    executor = execution.executor({}, threads=threads)
+    executor = backends.executor({}, threads=threads)
 
     def product(left: Vector, right: Vector) -> Vector:
         graph = _product_graph(*left.shape, right.shape[1])

@@ -1,4 +1,7 @@
-"""Parsers that stream a file as untyped records, each with its location for error messages."""
+"""Parsers that stream a file as untyped records, each with its location for error messages.
+
+A file without a name, as `ipfs add` stores it, has its format detected from its content.
+"""
 
 import codecs
 import csv
@@ -343,9 +346,6 @@ TABLES = {
     ".npz": read_npz,
     **dict.fromkeys(excel.SUFFIXES, read_excel),
 }
-
-
-# Format detection for a file without a name, as `ipfs add` stores it.
 
 
 _HEAD_BYTES = 1 << 20

@@ -1,4 +1,7 @@
-"""Resolution of a file, folder, archive or hub dataset to a repeatable stream of records."""
+"""Resolution of a file, folder, archive or hub dataset to a repeatable stream of records.
+
+A dataset on the Hugging Face Hub is downloaded first, and may not name files outside its repository.
+"""
 
 import os
 import re
@@ -18,8 +21,6 @@ from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.system import file_names
-
-# Download a dataset from the Hugging Face Hub, without letting it name files elsewhere.
 
 
 def download(name: str, split: str, target: Path, report: Report) -> Path:
@@ -75,9 +76,6 @@ def _require_hosted(paths: Iterable[str], repository: str) -> None:
         inside = Path(repository).is_dir() and Path(file).resolve().is_relative_to(Path(repository).resolve())
         if "::" in file or not (inside or file.startswith("hf://datasets/")):
             raise ValueError(f"it refers to {path!r}, which is outside the hub")
-
-
-# Resolution of a file, folder, archive or hub dataset to a repeatable stream of records.
 
 
 _IMAGES = (".jpg", ".jpeg", ".jfif", ".png", ".bmp", ".gif", ".webp", ".tif", ".tiff", ".heic", ".heif", ".avif",

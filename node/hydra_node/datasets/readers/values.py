@@ -1,4 +1,7 @@
-"""Convert the untyped cells of records to the values of typed columns."""
+"""Convert the untyped cells of records to the values of typed columns.
+
+Conversations and tools in the formats of OpenAI and ShareGPT become what transformers' chat templates read.
+"""
 
 import ast
 import json
@@ -15,9 +18,6 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import dates, unicode
 from hydra_node.datasets.columns import ChatMessage, Column, DateOrder, ToolCall, abbreviate
-
-# Convert conversations and tools in the formats of OpenAI and ShareGPT to what transformers' chat templates read.
-
 
 _REASONING_FIELDS = ("reasoning_content", "thinking", "reasoning")
 KNOWN_FIELDS = frozenset(
@@ -121,9 +121,6 @@ def _parsed(value: Any) -> Any:
         return json.loads(value) if isinstance(value, str) else value
     except (ValueError, RecursionError) as error:
         raise ValueError(f"{value[:60]!r} is not valid JSON") from error
-
-
-# Convert the untyped cells of records to the values of typed columns.
 
 
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})

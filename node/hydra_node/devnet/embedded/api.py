@@ -1,4 +1,7 @@
-"""The JSON-RPC methods of the embedded chain. They run in several threads."""
+"""The JSON-RPC methods of the embedded chain. They run in several threads.
+
+Blocks, transactions, receipts and logs have only the fields that Hydra and wallets read.
+"""
 
 import asyncio
 from collections.abc import Callable
@@ -22,9 +25,6 @@ from hydra_node.devnet.chains import GAS_LIMIT
 from hydra_node.devnet.embedded.evm import SealedBlock
 from hydra_node.devnet.embedded.producer import BlockProducer
 from hydra_node.devnet.jsonrpc import Address, Data, Hash, LogFilter, Quantity, RefusalError, SimulatedCall, quantity
-
-# Blocks, transactions, receipts and logs as JSON, with the fields that Hydra and wallets read.
-
 
 Json = dict[str, Any]
 
@@ -107,9 +107,6 @@ def _position(block: SealedBlock, index: int) -> Json:
     }
 
 
-# Call simulation for `eth_call` and `eth_estimateGas`.
-
-
 def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> ComputationAPI:
     """Run a call without changing the state. Raises RefusalError if it fails, with the data of a revert."""
     if message.value > state.get_balance(message.sender):
@@ -154,9 +151,6 @@ def estimate(state: StateAPI, message: SimulatedCall) -> int:
         else:
             return gas
     return GAS_LIMIT
-
-
-# The JSON-RPC methods of the embedded chain. They run in several threads.
 
 
 PRIORITY_FEE = 10**9

@@ -10,9 +10,6 @@ from eth_typing import Address
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.jsonrpc import RefusalError
 
-# The transactions that wait for a block.
-
-
 MAX_TRANSACTIONS = 8192
 MAX_PER_SENDER = 1024
 REPLACEMENT_PERCENT = 110
@@ -74,9 +71,6 @@ def _check_replacement(new: SignedTransactionAPI, old: SignedTransactionAPI) -> 
     raises_tip = 100 * new.max_priority_fee_per_gas >= REPLACEMENT_PERCENT * old.max_priority_fee_per_gas
     if not (raises_fee and raises_tip):
         raise RefusalError("replacement transaction underpriced")
-
-
-# When blocks are mined, and with which timestamps.
 
 
 _BUILDING_SHARE = 0.8  # of the block time

@@ -108,7 +108,7 @@ class Image:
             frozen: The inputs that never change.
             inputs: The address of each other input.
             totals: The address to which each output is added.
-            cache_weights: As for `execution.executor`.
+            cache_weights: As for `backends.executor`.
         """
         encodings = compact_encodings(frozen)
         plans = [planner.plan(graph, frozen, encodings, cache_weights=cache_weights) for graph in graphs]

@@ -24,9 +24,10 @@ from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.gateway.compute import schedule
 from hydra_node.gateway.compute.schedule import WINDOW, Pace
 from hydra_node.gateway.pay.bonds import WageTerms, check_probability
-from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Visitor, Work
+from hydra_node.gateway.pay.ledger import PayoutBook, Unchecked, Work
 from hydra_node.gateway.pay.tracing import inputs_digest, parameters_digest
 from hydra_node.gateway.protocol import Answer, Assignment, result_digest
+from hydra_node.gateway.visitor import Visitor
 
 # Terms are added in the job's order, so they are kept until a wave of micro-batches is complete.
 MAX_WAVE_BYTES = 1 << 29

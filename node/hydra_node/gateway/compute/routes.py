@@ -22,7 +22,8 @@ from hydra_node.gateway.compute.download import MAX_MEMORY_BYTES, Download
 from hydra_node.gateway.compute.pool import Browser, BrowserPool, ComputeOptions
 from hydra_node.gateway.pay.accounts import AccountApi
 from hydra_node.gateway.pay.bonds import WageTerms
-from hydra_node.gateway.pay.ledger import PayoutBook, Visitor
+from hydra_node.gateway.pay.ledger import PayoutBook
+from hydra_node.gateway.visitor import Visitor
 from hydra_node.p2p.tasks import race
 from hydra_node.p2p.transport.rate_limit import subnet_to_evict
 from hydra_node.protocol.jobs.job import StoredJob

@@ -21,7 +21,8 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12

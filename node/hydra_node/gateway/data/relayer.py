@@ -19,6 +19,7 @@ from typing import Any, Self
 
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.bindings.base import E
 from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
@@ -26,7 +27,6 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind, State
-from hydra_node.chain.events.base import E
 from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees

@@ -28,6 +28,7 @@ from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import bonds, invitations
 from hydra_node.gateway.pay.bonds import WageTerms
+from hydra_node.gateway.visitor import Visitor
 from hydra_node.system import filesystem
 
 MAX_POSITIONS = 1000  # of strangers in one job, each of which can cost the gateway a transfer
@@ -44,14 +45,6 @@ CREATE INDEX IF NOT EXISTS credits_by_signer ON credits (signer);
 CREATE TABLE IF NOT EXISTS unchecked (job INTEGER, step INTEGER, signer TEXT, inputs BLOB, digest TEXT);
 CREATE TABLE IF NOT EXISTS payments (id TEXT PRIMARY KEY, signer TEXT, address TEXT, wei TEXT);
 """
-
-
-class Visitor(NamedTuple):
-    """The lowercase addresses that sign a browser's results and that receive its pay, and where it connects from."""
-
-    signer: str
-    payout: str
-    subnet: str = ""
 
 
 class Unchecked(NamedTuple):

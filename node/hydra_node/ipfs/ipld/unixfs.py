@@ -1,10 +1,12 @@
 """UnixFS files and directories (specs.ipfs.tech/unixfs), and the dag-pb nodes that hold them.
 
-Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs match those of
-`ipfs add --cid-version=1 --raw-leaves`. Memory use is bounded by one chunk and one node per level.
+Files use Kubo's balanced layout (256 KiB leaves, 174 links per node), so CIDs match those of `ipfs add --cid-version=1
+--raw-leaves`. Memory use is bounded by one chunk and one node per level. Local directories are imported and exported
+iteratively, so their depth is unlimited.
 
-Canonical dag-pb puts `Links` (field 2) before `Data` (field 1), unlike standard protobuf serializers. Concatenated
-protobuf messages parse as their union, so the two fields are serialized separately and joined.
+Canonical dag-pb (ipld.io/specs/codecs/dag-pb) puts `Links` (field 2) before `Data` (field 1), unlike standard protobuf
+serializers. Concatenated protobuf messages parse as their union, so the two fields are serialized separately and
+joined.
 """
 
 import stat
@@ -23,9 +25,6 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.system import file_names
 
 _Field = descriptor_pb2.FieldDescriptorProto
-
-
-# The dag-pb codec used by UnixFS (ipld.io/specs/codecs/dag-pb).
 
 
 MAX_LINKS = 8192
@@ -109,9 +108,6 @@ def decode_dag_pb(block: bytes) -> PbNode:
     except UnicodeDecodeError as error:
         raise MalformedNodeError("a link's name in dag-pb is not UTF-8") from error
     return PbNode(links, node.Data if node.HasField("Data") else None)
-
-
-# UnixFS files and directories (specs.ipfs.tech/unixfs), and the dag-pb nodes that hold them.
 
 
 CHUNK_BYTES = 256 * 1024
@@ -388,9 +384,6 @@ def cid_of(data: bytes) -> Cid:
     writer = FileWriter(lambda _cid, _block: None)
     writer.write(data)
     return writer.finish().cid
-
-
-# UnixFS import and export of local files and directories. Traversal is iterative, so depth is unlimited.
 
 
 MAX_ENTRIES = 1_000_000  # a few blocks that link to each other repeatedly can describe an enormous tree

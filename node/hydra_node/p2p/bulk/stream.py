@@ -5,7 +5,8 @@
     messages: header and payload lengths (4 and 8 bytes, big-endian), header, payload
 
 Messages are encrypted unless both ends opt out. Blocking sockets let the kernel copy each byte once, directly to or
-from the application's buffer, without involving the event loop or holding the GIL.
+from the application's buffer, without involving the event loop or holding the GIL. An encrypted connection is a
+sequence of segments:
 
     segment: ciphertext length (4 bytes, big-endian); AES-256-GCM of up to 128 KiB
 
@@ -33,9 +34,6 @@ from hydra_node.p2p.errors import FrameTooLargeError, MalformedFrameError, PeerD
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import MAX_HEADER, Buffer
 from hydra_node.p2p.transport.tcp import tune_tcp
-
-# Segmented authenticated encryption of a one-way connection with a shared key.
-
 
 KEY_SIZE = 32
 SEGMENT = 128 * 1024
@@ -130,9 +128,6 @@ def fill(source: ByteSource, view: memoryview) -> None:
 
 def _nonce(number: int) -> bytes:
     return number.to_bytes(_NONCE_SIZE, "big")
-
-
-# A one-way bulk connection, driven by a thread at each end.
 
 
 NUMBER_SIZE = 16

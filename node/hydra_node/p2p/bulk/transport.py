@@ -8,9 +8,10 @@ sender requests a ticket over the authenticated control connection and dials, an
 ticket's secret. If the bulk port is unreachable, as behind a home router, payloads use the control connection, for
 which `nat` has found a direct path.
 
-The chunks form the same byte stream as a bulk connection (see `stream`). The receiver feeds them into a socket pair,
-which a thread reads like any other bulk connection. Each chunk is acknowledged, so a payload delays other messages by
-at most one chunk, and a slow reader applies backpressure. The chunk size follows the link's speed.
+This fallback sends a payload in chunks, which form the same byte stream as a bulk connection (see `stream`). The
+receiver feeds them into a socket pair, which a thread reads like any other bulk connection. Each chunk is acknowledged,
+so a payload delays other messages by at most one chunk, and a slow reader applies backpressure. The chunk size follows
+the link's speed.
 """
 
 import asyncio
@@ -57,9 +58,6 @@ from hydra_node.p2p.transport.tcp import Listener
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 
 log = logging.getLogger(__name__)
-
-
-# Bulk transfer over the control connection, for peers whose bulk port is unreachable.
 
 
 CHUNK_TIMEOUT = 60.0
@@ -172,9 +170,6 @@ def _take(buffers: deque[Buffer], size: int) -> bytes:
             buffers.appendleft(first[size:])
         size -= len(parts[-1])
     return b"".join(parts)
-
-
-# Transfer of large payloads over dedicated connections, separate from the control connection.
 
 
 DIAL_TIMEOUT = 3.0

@@ -1,7 +1,8 @@
 """Kademlia's routing table, and its RPC over UDP.
 
-A node is added only after proving its key and address. Each address holds one node, and each subnet at most two per
-bucket and ten in total, so an attacker who rents a subnet cannot surround a key or a node.
+The table is that of the `kademlia` package, with limits against eclipse attacks. A node is added only after proving its
+key and address. Each address holds one node, and each subnet at most two per bucket and ten in total, so an attacker
+who rents a subnet cannot surround a key or a node.
 """
 
 import asyncio
@@ -29,9 +30,6 @@ from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.rate_limit import Cookies, RateLimit, subnet_of
 
 log = logging.getLogger(__name__)
-
-
-# The `kademlia` package's routing table, with IP diversity limits against eclipse attacks.
 
 
 K = 16
@@ -131,9 +129,6 @@ class RoutingTable:
         nodes = (node for bucket in self._routing.buckets for node in bucket.nodes.values())
         self._contacts = {(node.ip, node.port): Contact(node.id, node.ip, node.port) for node in nodes}
         self._by_id = {int.from_bytes(contact.node_id): contact for contact in self._contacts.values()}
-
-
-# Kademlia RPC over UDP.
 
 
 RECORDS_BUDGET = 6144

@@ -1,12 +1,12 @@
-"""High-level DHT interface: publish signed values and find all values under a key.
+"""A DHT node: join the network, publish signed values, and find all values under a key.
 
-The node queries its bootstrap addresses and new contacts for the nodes closest to its own ID. An unknown neighbor in a
-response reveals an unseen part of the network: all of it at startup, or the other side of a partition. The node then
-repeats its self-lookup and refreshes every bucket, and the nodes it contacts do the same. A single node that knows both
-sides therefore merges a partitioned network within seconds.
+To join, the node queries its bootstrap addresses and new contacts for the nodes closest to its own ID. An unknown
+neighbor in a response reveals an unseen part of the network: all of it at startup, or the other side of a partition.
+The node then repeats its self-lookup and refreshes every bucket, and the nodes it contacts do the same. A single node
+that knows both sides therefore merges a partitioned network within seconds.
 
-Follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002, section 2.3,
-with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than them all.
+A lookup follows Maymounkov & Mazières, "Kademlia: A Peer-to-Peer Information System Based on the XOR Metric", 2002,
+section 2.3, with a sliding window of `alpha` queries, so an unresponsive node blocks one slot rather than them all.
 """
 
 import asyncio
@@ -43,9 +43,6 @@ from hydra_node.p2p.transport.manager import Transport
 from hydra_node.p2p.transport.peerstore import read_state, save_state
 
 log = logging.getLogger(__name__)
-
-
-# The search for the nodes that are closest to a key.
 
 
 REPLICAS = 8
@@ -205,12 +202,6 @@ class _PendingQueries:
         await cancel_all(self._tasks)
 
 
-# High-level DHT interface: publish signed values and find all values under a key.
-
-
-# DHT bootstrap and partition healing.
-
-
 NEW_CONTACTS_PER_PASS = 3
 INITIAL_DELAY = 1.0
 """Seconds until the next pass after one that discovered new neighbors."""
@@ -321,9 +312,6 @@ class Bootstrapper:
         """Ping some unknown nodes that `host` lists near `target`. Those that respond enter the routing table."""
         unknown = (await self._find_unknown(host, target))[:PINGS_PER_BUCKET]
         await asyncio.gather(*(self._protocol.ping(contact.address) for contact in unknown))
-
-
-# High-level DHT interface: publish signed values and find all values under a key.
 
 
 STATE_FILE = "dht.json"

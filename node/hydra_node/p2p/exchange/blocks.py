@@ -3,9 +3,10 @@
 A `blocks/1` request is a binary CID, and the response's payload is the block, which is verified against that CID. Only
 roots have provider records in the DHT; a child block is first requested from the peers that had its parent.
 
-As in BitTorrent, downloaders announce the file before they have it, fetch its blocks in different orders and serve each
-other, which takes load off the first provider. A download is only a shortcut: if it stalls, it ends quietly, and
-`FetchingReader` searches for each remaining block with `BlockExchange.fetch`, which withstands hostile peers.
+As in BitTorrent, the downloaders of a large file announce it before they have it, fetch its blocks in different orders
+and serve each other, which takes load off the first provider. A download is only a shortcut: if it stalls, it ends
+quietly, and `FetchingReader` searches for each remaining block with `BlockExchange.fetch`, which withstands hostile
+peers.
 """
 
 import asyncio
@@ -41,9 +42,6 @@ from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 
 log = logging.getLogger(__name__)
-
-
-# Finding, fetching and serving single blocks.
 
 
 PROTOCOL = "blocks/1"
@@ -292,9 +290,6 @@ class BlockExchange:
 def provider_key(cid: Cid) -> str:
     """Return the DHT key of a root's providers. It hides the CID, with which DHT nodes could fetch the content."""
     return "provider/" + hashlib.sha256(bytes(cid)).hexdigest()
-
-
-# Downloading a large file from many peers at once.
 
 
 MAX_SOURCES = 16

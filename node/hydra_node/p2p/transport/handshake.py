@@ -165,9 +165,6 @@ def client_context() -> ssl.SSLContext:
     return context
 
 
-# Mutual authentication on a new TLS connection.
-
-
 DOMAIN = "handshake/1"
 NONCE_SIZE = 32
 INCARNATION_SIZE = 16

@@ -15,7 +15,7 @@ import numpy as np
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.coverage import distinct
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import decode_text
 
 UNCHECKED_PERCENT = 50

@@ -9,7 +9,8 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets import items, records
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
 from hydra_node.protocol.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10

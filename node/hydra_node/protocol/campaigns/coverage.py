@@ -6,7 +6,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.wants import WantedGroup, class_bonuses, find_groups
 
 

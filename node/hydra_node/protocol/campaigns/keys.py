@@ -2,7 +2,8 @@
 
 A request carries a payload CID and an ephemeral X25519 key, signed by the requester's wallet. The response is an
 envelope encrypted to that key. Any provider of the payload can respond, including validators that already hold the
-keys, so a contributor cannot disclose its data selectively. Access comes from the chain.
+keys, so a contributor cannot disclose its data selectively. Who may decrypt what follows from the chain alone, so all
+key holders agree.
 """
 
 import asyncio
@@ -43,9 +44,6 @@ from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRin
 from hydra_node.protocol.claims import final_result
 
 log = logging.getLogger(__name__)
-
-
-# Access control for sealed submissions, derived only from the chain so that all key holders agree.
 
 
 KEY_STAKE_PERCENT = 98
@@ -108,9 +106,6 @@ def _largest(weights: Mapping[str, int]) -> set[str]:
             chosen.add(validator)
             held += weight
     return chosen
-
-
-# Key distribution for sealed submissions (protocol `keys/1`).
 
 
 PROTOCOL = "keys/1"

@@ -17,7 +17,7 @@ from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.wants import wanted_classes
 
 BYTES_PER_CHARACTER = 3

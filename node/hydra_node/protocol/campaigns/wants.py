@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import Enum
 from functools import lru_cache
 from itertools import chain
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 from unicodedata import ucd_3_2_0
 
 import numpy as np
@@ -23,10 +23,8 @@ from hydra_node.datasets import dates, items, records, unicode
 from hydra_node.datasets.columns import Column, DateOrder, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.system.schema import Document
-
-if TYPE_CHECKING:
-    from hydra_node.protocol.campaigns.policy import ItemSchema
 
 MAX_WANTS, MAX_CONDITIONS = 32, 8
 MAX_GROUPS = items.MAX_CLASSES + MAX_WANTS

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import Certified, Restarted
 from hydra_node.chain.bindings.structs import Certificate, Launch
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 

@@ -29,9 +29,6 @@ if TYPE_CHECKING:
     from hydra_node.compute.engine.program import Program
 
 
-# Load and verify a training job from the chain and the block store.
-
-
 MAX_SPEC_DAG_BYTES = 8 * MAX_SPEC_BYTES
 
 
@@ -130,9 +127,6 @@ def load_spec(
             expected=f"the terms: {terms.steps} for {terms.min_trainers}",
         )
     return spec, terms
-
-
-# Retrieve a finished job's model: the parameters that its closing round names.
 
 
 class NoModelError(HydraError):

@@ -1,24 +1,25 @@
-"""How a trainer registers for a job on chain, and how its peers check that before they admit it."""
+"""How a trainer registers for a job on chain, and how its peers check that before they admit it.
+
+A trainer stakes, binds its peer key to its wallet, and joins; these calls block. Peers admit it if the key and the
+wallet name each other and the wallet is not banned.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import current_phase, job_state
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
 from hydra_node.system import terminal
-
-# Admission control: a trainer needs a mutual on-chain binding of peer key and wallet, and must not be banned.
-
 
 _DOMAIN = "peer-binding"
 
@@ -180,9 +181,6 @@ def committee_peers(client: ChainClient, job_id: int) -> dict[str, PeerId]:
     draw = len(history.find(events.DrawRequested, job_id=job_id))
     members = [event.validator for event in history.find(events.Accepted, job_id=job_id, draw=draw)]
     return bound_peers(client, members)
-
-
-# On-chain trainer registration: stake, bind the peer key to the wallet and join a job. All calls block.
 
 
 class RegistrationError(HydraError):

@@ -7,7 +7,7 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from hydra_node.compute.exact import execution, self_test, tracing
+from hydra_node.compute.exact import backends, execution, self_test, tracing
 from hydra_node.compute.exact.graph import Array, Shape
 from hydra_node.compute.pretrained import library_errors
 
@@ -52,7 +52,7 @@ class Runner:
     def _create_executor(self) -> execution.Executor:
         self_test.check()
         trainable, frozen = tracing.state(self._module)
-        return execution.executor(trainable | frozen, threads=torch.get_num_threads())
+        return backends.executor(trainable | frozen, threads=torch.get_num_threads())
 
     def _trace(self, forward: Forward, batch: Mapping[str, Array]) -> tracing.Traced:
         def outputs(module: nn.Module, inputs: tracing.Batch) -> dict[str, Tensor]:

@@ -1,4 +1,8 @@
-"""A trainer's part in each of its jobs, from its stake to its pay."""
+"""A trainer's part in each of its jobs, from its stake to its pay.
+
+`train` takes one job at a time, while earlier ones await their settlement. `Trainer.run` is the course of one job, in
+which `JobEarnings` checks each proposed result and claims each final one.
+"""
 
 import asyncio
 import contextlib
@@ -34,8 +38,6 @@ from hydra_node.runner import disk
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_node.system.terminal import pluralize
-
-# A trainer's side of the committee's rounds: check each proposed result, and claim each final one.
 
 
 class BannedError(HydraError):
@@ -157,9 +159,6 @@ class JobEarnings:
         with self._claiming:
             if self._client.escrow.ledger(self._job_id).root == tree.root:  # otherwise a later round has replaced it
                 claim(self._client, tree, self._client.address)
-
-
-# A trainer's part in one job, from its stake to its pay.
 
 
 FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers, and for their lots
@@ -371,9 +370,6 @@ class Trainer:
 
     def _has_begun(self) -> bool:
         return lifecycle.job_state(self._client.history, self._job_id).has_work
-
-
-# Train one job, or job after job: one at a time, while earlier ones await their settlement.
 
 
 async def train(

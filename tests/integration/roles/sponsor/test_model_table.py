@@ -14,7 +14,7 @@ from torch.nn import functional
 
 from harness.planning import store_and_check
 from hydra_node.compute.exact import attention, tracing
-from hydra_node.compute.exact.execution import executor
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.recomputation import with_recomputation
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.fidelity import eager

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.abi.artifacts import load, names, type_name
 from hydra_node.chain.abi.codec import encode_call, from_abi, offline_web3, to_abi
-from hydra_node.chain.bindings.contracts import HydraToken
 from hydra_node.chain.bindings.structs import CampaignTerms
+from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.enums import ENUMS, Kind, Role, State
 from hydra_node.chain.events.logs import LogDecoder, LogRecord
 from hydra_node.errors import HydraError

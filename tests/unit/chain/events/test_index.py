@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.bindings.events import TrainerJoined, TrainerLeft
-from hydra_node.chain.events.base import ContractEvent, JobEvent
 from hydra_node.chain.events.index import EventIndex, Fold
 from tests.support.events import FakeHistory, make_event
 

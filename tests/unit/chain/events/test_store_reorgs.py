@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
 from hydra_node.chain.events.store import EventStore
 

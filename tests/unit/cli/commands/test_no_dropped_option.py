@@ -16,7 +16,7 @@ from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema
 from hydra_validator.cli import app as validator
 from tests.support.submissions import read_items

@@ -9,7 +9,7 @@ from hydra_node.compute.engine.contribution import contribution
 from hydra_node.compute.engine.model import FlatModel, Gradient
 from hydra_node.compute.engine.program import load_program
 from hydra_node.compute.exact import seeding, tracing
-from hydra_node.compute.exact.execution import executor
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.symbolic import to_array
 from hydra_node.errors import HydraError

@@ -10,8 +10,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.compute.exact import self_test
+from hydra_node.compute.exact.backends import executor, memory_bytes
 from hydra_node.compute.exact.builder import Builder, ValueKind, matmul
-from hydra_node.compute.exact.execution import executor, memory_bytes
 from hydra_node.compute.exact.fused.words import SCRATCH_BYTES
 from hydra_node.compute.exact.graph import MAX_BYTES, Graph, InvalidGraphError, Operator
 from hydra_node.errors import HydraError

@@ -6,8 +6,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hydra_node.compute.exact import constants
+from hydra_node.compute.exact.backends import executor
 from hydra_node.compute.exact.builder import Builder, ValueKind, concat, elementwise, gather, matmul, scatter_add, where
-from hydra_node.compute.exact.execution import REFERENCE, executor
+from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import ELEMENTWISE, DType, Operator
 from tests.support.exact.comparison import run_everywhere

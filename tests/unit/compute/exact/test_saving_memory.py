@@ -11,7 +11,8 @@ from torch import nn
 from torch.nn import functional
 
 from hydra_node.compute.exact import attention, tracing
-from hydra_node.compute.exact.execution import cancellation_check, executor, memory_bytes
+from hydra_node.compute.exact.backends import executor, memory_bytes
+from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.exact.execution_trace import with_trace
 from hydra_node.compute.exact.fused import executor as fused
 from hydra_node.compute.exact.graph import Operator

@@ -6,8 +6,9 @@ import numpy as np
 import pytest
 import torch
 
+from hydra_node.compute.exact.backends import executor, memory_bytes
 from hydra_node.compute.exact.builder import Builder, ValueKind, gather, matmul
-from hydra_node.compute.exact.execution import REFERENCE, executor, memory_bytes
+from hydra_node.compute.exact.execution import REFERENCE
 from hydra_node.compute.exact.fused import planner
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, encode, lossless_encoding, widen
 from hydra_node.errors import HydraError

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from examples.demo import accounting
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     AccuserRewarded,
     Appealed,
@@ -24,7 +25,6 @@ from hydra_node.chain.bindings.events import (
     Withdrawn,
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
-from hydra_node.chain.events.base import ContractEvent
 from tests.support.events import make_event
 
 SPONSOR, WORKER, ESCROW, STAKES = (f"0x{n:040x}" for n in range(1, 5))

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     Accepted,
     CommitteeDrawn,
@@ -19,7 +20,6 @@ from hydra_node.chain.bindings.events import (
     WeightChanged,
 )
 from hydra_node.chain.enums import State
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer

@@ -12,7 +12,7 @@ from hydra_node.datasets import campaign_manifest, exporting, features, images, 
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, table_cells
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 from tests.support.submissions import read_items

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import PeerBound, Restarted, TrainerBanned, TrainerJoined, TrainerLeft
 from hydra_node.chain.bindings.structs import Launch
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import JoinedTrainers, enrollment, sign_binding, verify_binding
 from tests.support.events import FakeHistory, make_event

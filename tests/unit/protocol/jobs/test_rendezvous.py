@@ -3,10 +3,10 @@
 from types import SimpleNamespace
 from typing import cast
 
+from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import PeerAnnounced, PeerBound, Slashed, Staked, WithdrawRequested
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
-from hydra_node.chain.events.base import ContractEvent
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import sign_binding
 from hydra_node.protocol.jobs.rendezvous import announced_peers

@@ -9,7 +9,7 @@ import pytest
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import digits
 

@@ -18,7 +18,8 @@ from harness.lots import Corpus
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog
 from hydra_validator.campaign.local import LocalCampaign

@@ -22,7 +22,8 @@ from hydra_node.ipfs.errors import MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.policy import CampaignPolicy, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.system.sandbox.confinement import NOTHING
 from hydra_validator.campaign import sandboxed

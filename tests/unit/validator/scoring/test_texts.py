@@ -11,7 +11,7 @@ import pytest
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.capacity import Capacity
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.data import require_data
 

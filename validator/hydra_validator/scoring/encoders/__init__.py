@@ -6,7 +6,7 @@ There is one module for each modality. Of `scoring`, they import only `rows` and
 from collections.abc import Sequence
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder

@@ -8,7 +8,7 @@ import numpy as np
 from PIL import Image, ImageOps
 
 from hydra_node.datasets.items import Item, numpy_dtype
-from hydra_node.protocol.campaigns.policy import MIN_PICTURE_SIDE, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import MIN_PICTURE_SIDE, ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import table_cells
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 

@@ -18,7 +18,8 @@ from hydra_node.datasets import unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, ItemSchema
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
 from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features

@@ -13,7 +13,7 @@ from hydra_node.compute.exact.fused.instructions import ARENA, LITERALS, VECTOR_
 from hydra_node.compute.exact.fused.planner import Input, Scales, Slot, Total, WidenedWeight
 from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.opencl import drivers, source
-from hydra_node.compute.exact.opencl.renderer import Chain, Launch, Memory, Schedule, render
+from hydra_node.compute.exact.opencl.renderer import Chain, KernelLaunch, Memory, Schedule, render
 from hydra_node.compute.exact.weights import Frozen, codes_and_scales, encoding_of, widen
 
 MAX_SOURCE = 1 << 20
@@ -127,7 +127,7 @@ class OpenCLExecutor(Executor):
         cl.wait_for_events(events)  # unlike `finish`, this reports a kernel that was aborted
         return sums
 
-    def _enqueue(self, launch: Launch, table: Any, buffers: Mapping[Memory, Any]) -> Any:
+    def _enqueue(self, launch: KernelLaunch, table: Any, buffers: Mapping[Memory, Any]) -> Any:
         kernel = self._chains[launch.kernel] if isinstance(launch.kernel, Chain) else self._library[launch.kernel]
         parameters = [table, struct.pack("I", launch.at), *(buffers[memory] for memory in launch.buffers)]
         for index, parameter in enumerate(parameters):

@@ -59,7 +59,7 @@ class Chain(NamedTuple):
         return f"kernel void {name}(global const uint *restrict table, uint at{parameters}) {{\n{self.body}\n}}\n"
 
 
-class Launch(NamedTuple):
+class KernelLaunch(NamedTuple):
     """One call of a kernel.
 
     Attributes:
@@ -79,7 +79,7 @@ class Launch(NamedTuple):
 class Schedule:
     """The launches of one graph in order, their table of arguments as uint32, and their memory."""
 
-    launches: Sequence[Launch]
+    launches: Sequence[KernelLaunch]
     table: Array
     layout: planner.Layout
 
@@ -109,7 +109,7 @@ class _Renderer:
     """Collects launches. The arguments of each are in the order of its struct in `kernels.cl`."""
 
     def __init__(self, side: int, segment_bytes: int) -> None:
-        self.launches: list[Launch] = []
+        self.launches: list[KernelLaunch] = []
         self.table: list[int] = []
         self._side = side
         self._group = side * side
@@ -132,7 +132,7 @@ class _Renderer:
                 self._scatter_add(instruction)
 
     def _launch(self, kernel: Chain | str, arguments: Sequence[int], places: Sequence[Place], items: int) -> None:
-        self.launches.append(Launch(kernel, len(self.table), tuple(map(self._memory, places)), items))
+        self.launches.append(KernelLaunch(kernel, len(self.table), tuple(map(self._memory, places)), items))
         self.table += arguments
 
     def _memory(self, place: Place) -> Memory:

@@ -9,8 +9,8 @@ from typing import Protocol, runtime_checkable
 from hydra_node.chain.contracts.lifecycle import current_phase
 from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE
-from hydra_node.protocol.campaigns.policy import ItemSchema
 from hydra_node.roles.participant.campaign_status import campaign_status
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns.follow import resume

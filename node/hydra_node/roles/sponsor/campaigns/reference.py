@@ -13,14 +13,9 @@ from hydra_node.events import Listener, Notice, Topic
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.languages import check_codes
-from hydra_node.protocol.campaigns.policy import (
-    ADVISED_REFERENCE,
-    MIN_REFERENCE,
-    InvalidPolicyError,
-    ItemSchema,
-    check_roles,
-)
+from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_roles
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
