@@ -34,9 +34,9 @@ class Event(_Subject, frozen=True):
 
     Attributes:
         message: A sentence for people. It is empty if the event is too frequent to print, and may quote strangers.
-        job: The number of the job or campaign that it concerns, if any.
-        round: Likewise, that of a round in which validators vote.
-        submission: Likewise, that of a submission.
+        job: The number of the job or campaign that the event concerns, if any.
+        round: The number of the voting round that the event concerns, if any.
+        submission: The number of the submission that the event concerns, if any.
     """
 
     message: str
@@ -270,7 +270,7 @@ class JobCreated(Event, frozen=True):
 
 
 class CampaignCreated(Event, frozen=True):
-    """Like `JobCreated`, for the campaign with the number `campaign`."""
+    """The campaign with the number `campaign` is open, and its reward is in escrow."""
 
     campaign: int
     reward_wei: int
@@ -479,11 +479,11 @@ class Step(Event, frozen=True, kw_only=True):
     """The swarm has committed the all-reduce number `step`, counted from 0.
 
     Attributes:
-        share: This trainer's part of the step's `samples`; `shares` has that of every peer.
-        credited: Its samples in all steps so far, which are paid once they are certified.
+        share: This trainer's part of the step's `samples`; `shares` has every peer's part.
+        credited: This trainer's samples in all steps so far, which are paid once they are certified.
         samples_per_s: The speed of the whole swarm.
         compute: The seconds that this trainer spent on each part of the step.
-        digest: That of the state after the step.
+        digest: The digest of the training state after the step.
     """
 
     step: int

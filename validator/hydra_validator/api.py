@@ -53,7 +53,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     """Start a validator in the background. It scores campaigns, audits jobs and appeals false results until canceled.
 
     Args:
-        client: Has the validator's wallet, and receives its events.
+        client: The client that holds the validator's wallet and receives its events.
         agent_class: A subclass that replaces the validator's conduct in each job.
         **given: Fields of `ValidatorOptions`, such as `stake=400`.
     """

@@ -146,7 +146,7 @@ class ModelKept(Event, frozen=True):
 
 
 class ResultChecked(Event, frozen=True, tag="settlement"):
-    """Like `Checked`, for whoever asks. `root` and `total_wei` are those of the result on chain."""
+    """A job's result was recomputed on request. `root` and `total_wei` come from the result on chain."""
 
     holds: bool
     warrants_appeal: bool

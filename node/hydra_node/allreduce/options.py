@@ -8,7 +8,7 @@ CodecName = Literal["fp32", "int8", "int4"]
 MAX_FIRST_VIEW = 64
 """Members that form a swarm; the others join it. A DHT key holds no more, and bootstrap traffic is quadratic."""
 CLIP_SLACK = 1.5
-"""How many times longer than expected a contribution may be, by default."""
+"""The default factor by which a contribution's norm may exceed the expected norm."""
 HOME_LINK_SPEED = 625_000
 """Bytes per second of a slow uplink at home."""
 
@@ -23,7 +23,7 @@ class Options:
         min_timeout: Minimum seconds to wait for stragglers after the faster half has contributed.
         failure_timeout: Maximum seconds without a message before a peer is considered down.
         heartbeat_interval: Seconds between heartbeats.
-        clip_slack: How many times longer than the others a contribution may be; 0 disables clipping.
+        clip_slack: The factor by which a contribution's norm may exceed the others'; 0 disables clipping.
         max_norm: The norm to which the workload clips a result, or 0. It bounds contributions too few to compare.
         history_bytes: Bytes of committed results retained for lagging members.
         max_members: Maximum size of a view.

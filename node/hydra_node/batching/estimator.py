@@ -32,17 +32,17 @@ _PROBE_FRACTION = 0.3
 
 
 class CostEstimator(WorkerIndexed):
-    """What the reports so far say about each worker.
+    """Estimates each worker's compute cost and overhead from its reports.
 
     Attributes:
         log_cost: The smoothed log cost of an equal share.
-        forecast: That of the next step: as a period ago if the load is clearly periodic, and otherwise `log_cost`.
+        forecast: The next step's log cost: its value a period ago if the load is clearly periodic, or else `log_cost`.
         noise: The mean absolute error of the forecast.
         log_costs: The measured log costs.
         overheads: The measured overheads, in seconds.
         sends: The measured upload times, in seconds.
         fractions: The fraction of the global batch on which each log cost was measured.
-        fixed_cost: How much a log cost depends on that fraction.
+        fixed_cost: How much a log cost depends on the fraction of the global batch.
         cycle: The most likely periodic load.
         memory: The largest batches that appear to fit in memory.
     """
@@ -176,7 +176,7 @@ class Cycle(WorkerIndexed):
 
     Attributes:
         prediction: The next log cost according to the best lag.
-        advantage: By how much that lag's mean squared error is below that of smoothing.
+        advantage: By how much the best lag's mean squared error is below the error of smoothing.
     """
 
     def __init__(self, shape: tuple[int, ...]) -> None:
@@ -272,7 +272,7 @@ class MemoryLimit(WorkerIndexed):
 
 
 def at_equal_share(log_cost: FloatArray, shares: FloatArray, fixed: FloatArray) -> FloatArray:
-    """Convert the log cost of so many equal `shares` to that of one, of whose time the part `fixed` is a fixed cost."""
+    """Convert the log cost of several equal `shares` to one share's. `fixed` is the constant fraction of its time."""
     converted: FloatArray = log_cost - np.log(fixed / shares + 1 - fixed)
     return converted
 

@@ -46,14 +46,14 @@ class Observation:
     """The state of a swarm before a step.
 
     Attributes:
-        bounds: The allowed sizes.
+        bounds: The allowed local batch sizes.
         log_cost: The estimator's forecast.
-        overhead: Its expected overhead, in seconds.
+        overhead: Each worker's expected overhead, in seconds.
         compute: The seconds that the swarm needs for the batch without overheads, with the shape (..., 1).
         erratic: Mask of the workers whose overhead has varied by more than the time that their samples save.
         features: The network's input, with the shape (..., workers, features).
         cost_options: Changes to the log cost that the network can mix, with the shape (..., workers, options).
-        margin_options: Likewise for the margin.
+        margin_options: Changes to the margin that the network can mix, with the same axes as `cost_options`.
     """
 
     bounds: Bounds

@@ -58,7 +58,7 @@ class BatchPolicy(WorkerIndexed, ABC):
 
         Args:
             samples: Local batch sizes, including padding.
-            compute: Time spent on those samples.
+            compute: The seconds spent on computing each local batch.
             overhead: Local time that does not depend on the batch size.
             send: Upload time of the previous contribution.
         """

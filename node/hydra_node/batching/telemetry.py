@@ -12,7 +12,7 @@ class Telemetry:
 
     Attributes:
         samples: Local batch size, including any padding that takes as long as real samples.
-        compute_seconds: Wall time spent on those samples, including CPU throttling.
+        compute_seconds: Wall time spent on the local batch, including CPU throttling.
         wait_seconds: Time spent waiting for other workers in the previous step.
         overhead_seconds: Time that does not depend on the batch size.
         send_seconds: Time that the previous contribution took to reach its shard owners, without waiting for others.

@@ -61,7 +61,7 @@ def water_fill(
     Args:
         batch: The samples to divide.
         overhead: The seconds that a worker needs for any batch but an empty one.
-        per_sample: Its seconds for each sample.
+        per_sample: The seconds that a worker needs for each sample.
         least: The smallest allowed sizes: whole numbers whose sum is at most the global batch.
         most: The largest allowed sizes: whole numbers whose sum is at least the global batch.
         slack: The fraction by which a worker may finish late so that micro-batches are filled more evenly.

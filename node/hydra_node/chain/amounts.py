@@ -105,7 +105,7 @@ ETHER = Currency("ETH", 18)
 HYDRA_TOKEN = Currency("HYDRA", 18)
 """The token of devnets and demos. Code that can meet other deployments uses `ChainClient.currency`."""
 BASE_UNITS = Currency("base units", 0)
-"""Shows wei as they are, where no deployment is at hand."""
+"""A currency that formats amounts as plain wei, for use without a deployment."""
 _GWEI = Currency("gwei", 9)
 
 

@@ -87,9 +87,9 @@ class ExactTrainer:
             module: A float32 model on the CPU. Create it inside `seeded` if its weights are random.
             loss: Maps the module and a batch to the loss of each sample, of shape (B,).
             optimizer: The algorithm, its learning rate and its schedule.
-            steps: The length of the schedule.
+            steps: The length of the learning rate schedule, in steps.
             max_grad_norm: The limit on each gradient's L2 norm; 0 disables it.
-            seed: Determines the dropout masks.
+            seed: Random seed for the dropout masks.
             device: "cpu", "auto" or "opencl:N". The module stays on the CPU in any case.
             threads: The CPU threads to use; by default as many as torch does.
 

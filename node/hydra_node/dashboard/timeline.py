@@ -21,9 +21,9 @@ from hydra_node.protocol.jobs.segments import fetch_segment
 
 SPANS_PER_SEGMENT = 10
 MAX_BANDS = 7
-"""Trainers with a color of their own. The rest share one."""
+"""The most trainers that get a color of their own in the plot. The rest share one."""
 MAX_MARKS = 20
-"""Of the latest departures, restarts and accusations, each."""
+"""How many of the latest departures, restarts and accusations the plot marks, for each of the three kinds."""
 
 
 Mark = tuple[int, events.Event]
@@ -35,8 +35,8 @@ class StepRange:
     """Consecutive steps, which are one column in the plot of the trainers' shares.
 
     Attributes:
-        first_step: The number of steps before the span.
-        samples: What each peer computed.
+        first_step: The number of steps before the range.
+        samples: The number of samples that each peer computed.
         last_seen: For each member of the swarm, the number of steps that were done after its last one here.
     """
 
@@ -89,8 +89,8 @@ def timeline(view: ChainView, number: int, segments: Sequence[SegmentSummary], i
 
     Args:
         view: The chain's state.
-        number: The job.
-        segments: Some or all of its segments, in order.
+        number: The job's ID.
+        segments: Some or all of the job's segments, in order.
         inner_steps: The steps that users count for each step on chain.
 
     Returns:

@@ -15,7 +15,7 @@ MAX_ROW_BYTES = 64 * 1024 * 1024
 LabelKind = Literal["category", "categories", "tags", "number"]
 Kind = Literal["text", "words", "messages", "image", "array", "tokens", LabelKind]
 Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
-"""The texts `system` and `tools` go with a conversation: its system prompt, and its tools' schemas as a JSON list."""
+"""How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
 
 Row = dict[str, Any]
 """Values by column name. A missing value is None. Otherwise the type follows the column's kind:
@@ -66,7 +66,7 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
             open, as in a campaign's items: its values are any names of up to that many bytes, not indices.
         dtype: Element type of an array, "uint8", "int32" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
-        scale: See `mean`.
+        scale: The divisor that built-in models apply to numbers and arrays after subtracting `mean`.
         missing: Whether the column has missing values.
         date: Set if the column's numbers are dates, in seconds since 1970. See `dates`.
     """

@@ -27,7 +27,7 @@ class PersonalData(StrEnum):
 
 
 class PersonalDataMatch(NamedTuple):
-    """One occurrence. `ending` is enough to recognize it, but not to use it."""
+    """One occurrence of personal data. `ending` is enough to recognize the value, but not to use it."""
 
     kind: PersonalData
     ending: str

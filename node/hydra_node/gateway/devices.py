@@ -28,7 +28,7 @@ class GatewayDevices:
         """Make links, each of which serves one device. A false result of such a device can cost you a job's stake.
 
         Args:
-            count: How many.
+            count: The number of invitations to create.
             cap: The tokens for which you vouch. In a job whose liability is higher, the device also needs a bond.
 
         Raises:

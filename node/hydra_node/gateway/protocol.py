@@ -123,7 +123,7 @@ def read_result(data: bytes, text: str, signer: str, number: int, parameters: in
         data: The message.
         text: The connection's `session` text.
         signer: The browser's lowercase address.
-        number: That of the assignment to answer.
+        number: The number of the assignment that the result must answer.
         parameters: The gradient's length.
 
     Raises:

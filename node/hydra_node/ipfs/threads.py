@@ -12,7 +12,7 @@ from functools import partial
 from typing import ParamSpec, TypeVar
 
 MAX_THREADS = 16
-"""Few, because writers take turns at the store's lock anyway, and a thread keeps its stack until the process ends."""
+"""The threads for block store I/O. Few suffice, since writers take turns at a lock, and each thread keeps its stack."""
 
 P = ParamSpec("P")
 T = TypeVar("T")

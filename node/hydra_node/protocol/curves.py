@@ -46,8 +46,8 @@ def extend(curve: Curve, metrics: Sequence[StepMetrics], steps: int) -> Curve:
 
     Args:
         curve: The points so far.
-        metrics: One for each step, in ascending order.
-        steps: The job's total, which is divided into `MAX_POINTS` intervals of one point each.
+        metrics: The metrics of each new step, in ascending order.
+        steps: The job's total steps, which are divided into `MAX_POINTS` intervals of one point each.
     """
 
     def interval(step: int) -> int:

@@ -69,9 +69,9 @@ class SettlementDocument(msgspec.Struct, frozen=True):
         leaves: The leaves of the rewards tree.
         trainers: Everyone who has certified samples or an offense.
         steps: The number of steps that are paid.
-        segments: The number of certificates that cover them.
-        model: CID of the parameters after them. Only a closing round names it.
-        false_steps: The steps among them that an accusation has proved false. The model includes their updates.
+        segments: The number of certificates that cover the paid steps.
+        model: CID of the parameters after the paid steps. Only a closing round names it.
+        false_steps: The paid steps that an accusation has proved false. The model includes their updates.
         losses: What the trainers signed as their losses.
     """
 

@@ -74,7 +74,7 @@ class Case:
     """An accusation, with what the chain said about the job when it was made.
 
     Attributes:
-        cid: The accuser's file.
+        cid: The CID of the accuser's evidence.
         swarms: The IDs of the job's launches.
         wallets: The wallet of each trainer's peer.
         slashed: The wallets that had already lost their stake.
@@ -127,7 +127,7 @@ def accuse(client: ChainClient, job_id: int, role: Role, cid: str) -> Accused | 
 
     Args:
         client: The accuser's client.
-        job_id: The job.
+        job_id: The job's ID.
         role: The role whose unallocated stake pays the bond.
         cid: The result of `publish_evidence`.
 

@@ -17,7 +17,7 @@ from hydra_node.system.sandbox.process import CallLimits, TimeBasis
 
 TIME_TOLERANCE = 16  # times as long as this machine takes for equally many operations of a matrix product
 MEMORY_TOLERANCE = 2
-RESERVE_SECONDS = 10.0  # by which gradients may exceed their time in all, until faster ones make up for it
+RESERVE_SECONDS = 10.0  # the total by which gradients may exceed their time, until faster ones make up for it
 BASE_SECONDS = 30.0  # for reading even the smallest file
 BASE_BYTES = 10**9  # for the libraries and the dataset's cache
 COMPILE_SECONDS = 1800.0  # for the kernels after an installation, or for a graph in a GPU's driver
@@ -28,7 +28,7 @@ _SECONDS_PER_TENSOR = 1e-4
 _SECONDS_PER_SAMPLE = 0.1  # each may lie in another shard
 _SLOWEST_PARSING = 10**5  # bytes of graphs or samples per second
 _SLOWEST_LOADING = 10**7  # bytes of weights per second
-_DECODED_SIZE = 10  # of graphs and samples, in times their files
+_DECODED_SIZE = 10  # the memory of decoded graphs and samples, as a multiple of their file size
 
 
 def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> CallLimits:
@@ -42,14 +42,14 @@ def reading_limits(spec: TrainingSpec, input_bytes: int, samples: int = 0) -> Ca
 
 @dataclass
 class Allowance:
-    """The account of one child's gradients.
+    """The CPU time and memory that one sandbox process may use for gradients.
 
     A margin for each call would let a job with short calls be arbitrarily slow. They therefore share one `reserve`.
 
     Attributes:
         spec: The job's spec.
-        summary: What the child has counted.
-        worker: How it computes.
+        summary: The job's operations and memory, as the sandbox has counted them.
+        worker: The device, threads and limits with which the sandbox computes.
         speed: The operations of one CPU second on this machine.
         reserve: The seconds that are left of RESERVE_SECONDS.
         extra_seconds: CPU seconds that every gradient may take in addition.

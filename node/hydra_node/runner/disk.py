@@ -76,8 +76,8 @@ def require_room(store: BlockStore, needed: int, inputs: Inputs | None = None) -
 
     Args:
         store: The node's block store.
-        needed: Includes all of the `inputs`.
-        inputs: What is already stored of them needs no further room, and is not evicted from the cache.
+        needed: The bytes that the job needs, including all of its `inputs`.
+        inputs: The job's program and dataset. Blocks that are already stored need no further room, and are not evicted.
 
     Raises:
         HydraError: There is not enough room even so.

@@ -239,11 +239,11 @@ class PeerActivity(Enum):
     """What a peer does for the job."""
 
     TRAINING = "training"
-    """It is a member of a swarm that has a quorum, or is about to found one."""
+    """The peer is a member of a swarm that has a quorum, or is about to found one."""
     WAITING = "waiting"
-    """It would take part in a new launch."""
+    """The peer would take part in a new launch."""
     SERVING = "serving"
-    """It only serves its journal: a validator, or a trainer that has paused or is exiting."""
+    """The peer only serves its journal: a validator, or a trainer that has paused or is exiting."""
 
 
 class JournalStatus(msgspec.Struct, frozen=True):
@@ -372,8 +372,8 @@ class PeerJournals:
         """Yield what peers deliver, until the caller accepts one by closing this generator, or all have been asked.
 
         Args:
-            has_it: Selects the peers that claim to have it.
-            fetch: Gets it from one peer. It may raise UnavailableError or InvalidStepError.
+            has_it: Selects the peers whose status claims the wanted data.
+            fetch: Gets the data from one peer. It may raise UnavailableError or InvalidStepError.
             patience: The seconds after which to ask as many further peers as are being waited for.
             is_wanted: Polled while waiting. The generator ends once it is false.
             parallel: The most fetches at a time. Beyond that, each new one replaces the oldest.
@@ -440,8 +440,8 @@ class PeerJournals:
         """Return the views after the first `known_views`, and the step that follows them. Both remain to be checked.
 
         Args:
-            peer: Whom to ask.
-            launch: The launch to which they belong.
+            peer: The ID of the peer to ask.
+            launch: The number of the launch to which the step and its views belong.
             step: The step's number.
             known_views: How many views the caller has.
             certified: The digest of the step's record, if the chain names it. Any number of views may then precede it.

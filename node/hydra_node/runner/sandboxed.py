@@ -30,9 +30,9 @@ class JobSummary(NamedTuple):
     """All that the parent learns of a job's files.
 
     Attributes:
-        manifest: That of the program.
+        manifest: The program's manifest.
         operations: The counted operations of each bucket's gradient, by the bucket's length.
-        working_bytes: See `profiler.working_bytes`.
+        working_bytes: The memory needed to run the graphs; see `profiler.working_bytes`.
         samples: The size of the dataset.
     """
 

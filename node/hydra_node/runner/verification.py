@@ -44,7 +44,7 @@ from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system import filesystem
 
 SAVE_SECONDS = 30.0
-SAVE_COST_RATIO = 10  # of the time spent replaying to that spent saving, at least
+SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
 POLL_SECONDS = 5.0  # for validators to say which states they have
 
 _SAVED_NAME = re.compile(r"steps-([0-9]{1,10})-([0-9]{1,10})")
@@ -71,11 +71,11 @@ class CertifiedJob:
     """A job, and what the chain says about its training.
 
     Attributes:
-        job_id: Its number.
+        job_id: The job's ID.
         spec: Its training spec.
-        model: Runs its program.
-        samples: Its training split.
-        head: Its certificates.
+        model: Runs the job's program.
+        samples: The job's training split.
+        head: The committee's certificates and restarts so far.
         wallets: The wallet of each trainer's peer.
         swarms: The ID of each launch's swarm, by the launch's number.
         ipfs: Provides the certified segments.
@@ -181,7 +181,7 @@ async def verify(
     Args:
         certified: The job.
         progress: Where to begin. Its state advances in place, and ends before the false step if there is one.
-        stop: At most the head's step.
+        stop: The step before which to stop; at most the head's step.
         saved: Receives the progress regularly, and at the end.
         on_step: Called with the number of steps that are done.
 

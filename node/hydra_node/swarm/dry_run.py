@@ -112,7 +112,7 @@ class DryRun(TorchFunctionMode):
     Dropout and BatchNorm are in evaluation mode meanwhile. A loop that is random nonetheless is not compared.
 
     Attributes:
-        modules: Those that the loop has called, and their submodules.
+        modules: The modules that the loop has called, and their submodules.
     """
 
     def __init__(self) -> None:

@@ -35,10 +35,10 @@ def train(
     Args:
         trainer: A `transformers.Trainer`.
         name: Name of the training run.
-        listen: See `Swarm.join`.
-        folder: See `Swarm.join`.
+        listen: `HOST:PORT` to listen on; see `Swarm.join`.
+        folder: Directory for the peer key, peer addresses and checkpoints; see `Swarm.join`.
         resume_from_checkpoint: As for `trainer.train`. All members must load a checkpoint of the same step.
-        check_loss: See `Swarm.batches`.
+        check_loss: Whether to refuse a loss whose gradient depends on how a batch is split.
         **job: Further fields of `SwarmJob`, such as `bootstrap`.
 
     Returns:

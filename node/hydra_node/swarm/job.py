@@ -29,8 +29,8 @@ class SwarmJob:
         private_data: Whether each member trains on a dataset of its own. Its gradients still reach the others.
         local_steps: Optimizer steps per all-reduce. With more than 1, members train apart and an outer optimizer
             applies the mean of their updates (DiLoCo, Douillard et al. 2023). It must divide `steps`.
-        outer_lr: Learning rate of that outer optimizer, which is SGD with Nesterov momentum.
-        outer_momentum: Its momentum.
+        outer_lr: Learning rate of the outer optimizer for `local_steps`, which is SGD with Nesterov momentum.
+        outer_momentum: Momentum of the outer optimizer.
         codec: "fp32", or the lossy "int8" or "int4", which send 1/4 and 1/8 of the bytes.
         start_step: Steps that were taken before the checkpoint that the program has loaded. The data continues there.
 

@@ -82,7 +82,7 @@ class Accumulator:
                 model.add_status(result, self._share)
 
     def undo_local_steps(self) -> None:
-        """Make the model the swarm's again."""
+        """Restore the model to the swarm's shared state from before the local steps."""
         if self._state_before is not None:
             self._model.load(self._state_before)
             self._state_before = None

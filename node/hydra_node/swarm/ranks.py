@@ -34,7 +34,7 @@ class Command(IntEnum):
 
 @dataclass
 class Ranks:
-    """This process's place among those of its member. With only one, the methods do nothing."""
+    """This process's rank among the processes of one member. With a single process, the methods do nothing."""
 
     count: int = 1
     rank: int = ROOT_RANK

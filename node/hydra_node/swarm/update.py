@@ -52,7 +52,7 @@ class UpdateRule:
 
     @property
     def learning_rate(self) -> float:
-        """The sum over all parameter groups."""
+        """The sum of the learning rates of all parameter groups."""
         return sum(float(group.get("lr") or 0) for group in self._groups)
 
     def step_optimizers(self) -> dict[str, float]:

@@ -18,7 +18,7 @@ from hydra_node.system.filesystem import remove, write_private
 
 
 class LoginEntry(Protocol):
-    """The place where a system keeps one such command. `str` tells the user where that is."""
+    """The operating system's entry for a command that runs at login. `str` tells the user where it is."""
 
     def exists(self) -> bool: ...
 

@@ -30,5 +30,5 @@ def stored(name: str) -> str:
 
 
 def original(name: str) -> str:
-    """Undo `stored`."""
+    """Return the original name of a file, given the name that `stored` made of it."""
     return name.translate(_ORIGINALS) if sys.platform == "win32" else name

@@ -10,7 +10,10 @@ from pathlib import Path
 import psutil
 
 NICENESS = 10
-"""Yields nine tenths of a contested core. At 19, a trainer could no longer answer its peers, or leave them in order."""
+"""The nice value for background work, which yields nine tenths of a contested core.
+
+At 19, a trainer could no longer answer its peers, or leave them in order.
+"""
 _MACOS_THROTTLE_DISK = (0, 0, 3)  # IOPOL_TYPE_DISK, IOPOL_SCOPE_PROCESS, IOPOL_THROTTLE
 
 _log = logging.getLogger(__name__)

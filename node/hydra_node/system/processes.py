@@ -67,7 +67,7 @@ def spawn(
 
     Args:
         command: The program and its arguments.
-        environment: All its environment variables. By default, those of this process.
+        environment: The child's whole environment. The default is this process's environment.
         outlives: Whether it leaves this process's session. If not, Windows kills it when this process ends. On other
             systems, the child has to call `end_with_parent` for that.
         streams: `stdin`, `stdout` and `stderr`, as for `subprocess.Popen`.

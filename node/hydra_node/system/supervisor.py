@@ -233,8 +233,8 @@ def start(
         name: What errors call the process.
         command: The program and its arguments. Every user of the machine can read them, so they must hold no secret.
         log: The private file to which its output is appended.
-        environment: All its environment variables. By default, those of this process.
-        secret: What it reads from standard input, such as a password.
+        environment: The child's whole environment. The default is this process's environment.
+        secret: What the child reads from standard input, such as a password.
         output: A separate file for its standard output, which holds the events.
         outlives: If false, it ends even if this process is killed: on Linux with the calling thread, and on Windows
             with the process. macOS has no such means.

@@ -98,9 +98,9 @@ class Sampling:
 
 
 PACE_MARGIN = 1.25
-"""On the expected time of replays. A member that is busy all the time on average would fall behind by chance."""
+"""The safety factor on the expected time of replays. A member that is always busy would fall behind by chance."""
 PACED_SHARE = 1 / 4
-"""Of a full backlog, by which certificates may run ahead of the expected replays."""
+"""The fraction of a full backlog by which certificates may run ahead of the expected replays."""
 
 
 class _Recent(NamedTuple):
@@ -121,7 +121,7 @@ class Backlog:
     """One member's unfinished replays in one job. No certificate and no restart removes one.
 
     Attributes:
-        replays: In the order in which they were drawn.
+        replays: The unfinished replays, in the order in which they were drawn.
         is_judging: Set while the member replays an accusation, which may yet stop a cheat.
     """
 

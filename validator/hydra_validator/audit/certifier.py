@@ -15,12 +15,12 @@ from hydra_validator.audit.backlog import Backlog, StepWork
 from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, AuditTiming
 
 RECOVERY_SECONDS = 8.0
-"""For which no trainer must have had a quorum before a restart."""
+"""How long no trainer must have had a quorum before the committee restarts the training."""
 GATHER_SECONDS = 10.0
-"""For which the first launch waits for trainers that have joined but are not online."""
+"""How long the first launch waits for trainers that have joined but are not online."""
 FAILURES_BEFORE_TURNS = 2
 MAX_DOUBLINGS = 20
-MAX_EXPELLED = 256  # that the contract accepts in one restart
+MAX_EXPELLED = 256  # the contract's limit on the trainers that one restart expels
 
 
 class CheckedPosition(NamedTuple):
@@ -36,10 +36,10 @@ class Trainers:
     """What a member sees of the trainers, by wallet.
 
     Attributes:
-        active: Those that may work, in the order of their lots, each with the launch during which it joined.
-        online: Those that would take part in a new launch.
+        active: The trainers that may work, in the order of their lots, each with the launch during which it joined.
+        online: The trainers that would take part in a new launch.
         has_swarm: Whether any claims to be training in the current launch, or to hold steps that are not checked yet.
-        slashed: Those whose stake a final round has taken.
+        slashed: The trainers whose stake a final round has taken.
         is_drawing: Whether lots are still to be drawn for the first launch.
     """
 
@@ -54,13 +54,13 @@ class Certifier:
     """One member's view of a job, from which it proposes and endorses moves.
 
     Args:
-        timing: The times that this member keeps.
-        backlog: Its replays, for which a certificate may have to wait.
+        timing: This member's intervals and timeouts for the job.
+        backlog: This member's unfinished replays, for which a certificate may have to wait.
         now: The current time.
 
     Attributes:
         head: The latest head on chain.
-        trainers: What this member last saw of them.
+        trainers: This member's latest view of the trainers.
         is_checking: Set while this member computes, because its own delay is not the trainers' fault.
         is_closing: Set once trainers must stop, because the job was canceled or nears its deadline.
     """
@@ -85,7 +85,7 @@ class Certifier:
     # observations
 
     def on_head(self, head: Head, now: float) -> None:
-        """Follow the chain."""
+        """Update this member's view with the latest head on chain."""
         if head.link == self.head.link:
             return
         is_new_launch = head.restarts != self.head.restarts
@@ -260,7 +260,7 @@ def choose_roster(
     Args:
         head: The job's head.
         candidates: The online trainers in the order of their lots, each with the launch during which it joined.
-        culprits: Those whom this restart expels. A launch that ends in a conviction has not failed.
+        culprits: The trainers that this restart expels. A launch that ends in a conviction has not failed.
         segment_steps: The job's steps per segment.
 
     Returns:

@@ -17,7 +17,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, Verifier, check_signed
 from hydra_node.runner.replay import Offense, false_sample_counts, sampler_after
 
-EMPTY_STEPS = 8  # that a job may have beyond half of its steps
+EMPTY_STEPS = 8  # the empty steps that a job may have beyond half of its steps
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,10 +32,10 @@ class Follower:
     """A validator's copy of one launch's log and state. Blocking and not thread-safe.
 
     Args:
-        spec: The job.
+        spec: The job's spec.
         state: The state at the head, which the follower takes over.
         swarm: The launch's swarm ID.
-        roster: Its first members and first step.
+        roster: The launch's first members and first step.
 
     Attributes:
         views: The launch's views so far, each signed by the one before it.

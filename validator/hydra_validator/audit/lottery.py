@@ -13,7 +13,7 @@ from hydra_node.protocol.jobs.registration import JoinedTrainers
 
 
 class Lottery:
-    """One member's copy of the lots. All members draw the same ones."""
+    """The random order of a job's trainers. Every committee member computes the same one."""
 
     def __init__(self) -> None:
         # By event and not by wallet, because a reorganization of the chain can move a join to another seed.

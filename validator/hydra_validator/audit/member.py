@@ -47,7 +47,7 @@ from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, 
 
 
 class MissedSteps:
-    """Tracks how far a member has drawn, starting at `head`, and makes up for the rest.
+    """Draws replays from the certified steps after `head` that a member has not followed.
 
     Attributes:
         step: The number of certified steps from which it has drawn. The journal must keep the state there in reach.

@@ -54,7 +54,7 @@ class _NextMove:
 
     Attributes:
         drafts: The certificates whose segments it has stored, by step.
-        drafts_for: How many of them each other member has asked for.
+        drafts_for: How many drafts each other member has asked for.
         also_online: The trainers that other members have named in their refusals.
         due_at: The monotonic time of this member's turn to propose.
     """
@@ -82,7 +82,7 @@ class HeadMover:
         self._signatures: dict[str, bytes] = {}
 
     def on_head(self, head: Head) -> None:
-        """Follow the chain."""
+        """Update this member's next move for the latest head on chain."""
         if head.link != self._certifier.head.link:
             self._next = _NextMove()
             self._steps = {number: step for number, step in self._steps.items() if number >= head.step}

@@ -46,7 +46,7 @@ class FollowerLostError(HydraError):
 
 
 class Setting(NamedTuple):
-    """One job on one validator.
+    """The description of a job that a validator passes to each call in its sandbox.
 
     Attributes:
         terms: The job's TrainingTerms as JSON, because amounts of tokens exceed MessagePack's integers.

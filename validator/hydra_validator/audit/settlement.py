@@ -23,8 +23,8 @@ from hydra_node.protocol.settlements import Penalty, SettlementDocument, Trainer
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.committee.judge import LOST_INPUT_DIVISOR, MAX_REPORT_BYTES, ProposedResult, VoteInputs, reimburse
 
-MAX_PENALTIES = 64  # that the contract accepts in one result
-MAX_FALSE_STEPS = 1024  # that a document names
+MAX_PENALTIES = 64  # the contract's limit on the penalties in one result
+MAX_FALSE_STEPS = 1024  # the most false steps that a settlement document names
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,13 +40,13 @@ class RoundInputs:
     """Everything that a round's result depends on.
 
     Attributes:
-        job_id: The job.
-        steps: Its number of steps.
-        rate: Its wei per sample.
+        job_id: The job's ID.
+        steps: The job's total number of steps.
+        rate: The job's pay per sample, in wei.
         wallets: The wallet of each trainer's peer.
         previous: The document of the latest final round.
-        segments: The segments certified since then, up to the first that is unavailable or invalid.
-        is_cut_short: Whether there is such a one, which ends the job.
+        segments: The segments certified since the latest final round, up to the first that is unavailable or invalid.
+        is_cut_short: Whether a segment is unavailable or invalid, which ends the job.
         judgments: The judgment of each new accusation, by its number.
         false_steps: The accused steps that are false and certified.
         model: The CID of the model at the head, if the round names one.
@@ -122,7 +122,8 @@ def rule_on_appeal(
 
     Args:
         own: The inputs of the jury's vote.
-        theirs: Those of the committee's vote, or None if the jury lacks some of its segments, which proves nothing.
+        theirs: The inputs of the committee's vote, or None if the jury lacks some of its segments, which proves
+            nothing.
         contested: The committee's result and its challenger.
         fee: The job's validator fee in wei, which is the most that the challenger is reimbursed.
         pay_only: Whether only the segments of `theirs` are the committee's. They alone decide the pay, so withholding
@@ -188,7 +189,7 @@ class Holdings(msgspec.Struct, frozen=True):
 
     Attributes:
         segments: How many of the new segments precede the first that it has found withheld or invalid.
-        findings: What it has found, by the number of the accusation.
+        findings: The voter's judgment of each accusation, by the accusation's number.
         undelivered: The accusations whose file was withheld. Never one that has failed in this voter's sandbox.
         model: None without the state at the round's head. Otherwise the model's CID, or "" in an interim round.
     """

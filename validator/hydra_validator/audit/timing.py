@@ -14,7 +14,7 @@ MAX_STALL_DOUBLINGS = 2
 
 @dataclass(frozen=True)
 class AuditTiming:
-    """A job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
+    """Audit timeouts for a job of `duration` seconds with a `window`, on a member that replays `samples_per_s`."""
 
     spec: TrainingSpec
     terms: TrainingTerms

@@ -51,7 +51,7 @@ from hydra_validator.committee.retention import input_tag, keep_as
 
 _SLOWEST_READING = 10**4  # bytes of samples per second
 _SLOWEST_LOADING = 10**6  # bytes of memory per second
-_DECODED_SIZE = 10  # of graphs and samples, in times their files
+_DECODED_SIZE = 10  # the memory of decoded graphs and samples, as a multiple of their file size
 
 
 @contextlib.contextmanager
@@ -143,7 +143,7 @@ async def assess(bench: "Workbench", thread: Executor) -> float:
 
 
 TRANSFER_THREADS = 256  # each only waits, so unavailable files must not make the others queue
-SPARE_STATES = 3  # for which accusations leave room on the disk: the download, the state at the head and the model
+SPARE_STATES = 3  # states for which accusations leave disk space: the download, the head's state and the model
 
 T = TypeVar("T")
 
@@ -216,7 +216,7 @@ class Workbench:
         return await self.services.workers.run(f"{subject} of job {self.job_id}", call, limits, sandbox)
 
     def close(self) -> None:
-        """Give up the sandboxes and the model."""
+        """Close the sandboxes, which frees the model."""
         self._follower_sandbox.close()
         self._sandbox.close()
 

@@ -85,9 +85,10 @@ class Payloads:
 
     Attributes:
         held: The submissions that this node holds.
-        attempted: Those for which an attempt has started.
-        withheld: Those whose payload or keys no peer provided in some attempt. They may have arrived since.
-        unchecked: Those that have arrived but are not decoded, and how often in a row that crashed or was cut short.
+        attempted: The submissions whose download has started.
+        withheld: The submissions whose payload or keys no peer provided in some attempt. They may have arrived since.
+        unchecked: The submissions that have arrived but are not decoded, and how often in a row decoding crashed or was
+            cut short.
     """
 
     def __init__(

@@ -20,7 +20,7 @@ from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
 from hydra_validator.watch import Watch
 
-MAX_REPORT_BYTES = 32_768  # that the contract accepts
+MAX_REPORT_BYTES = 32_768  # the contract's limit on a voter's report
 LOST_INPUT_DIVISOR = 2
 """Reduces a challenger's reimbursement if the jury lacks an input, since the challenger itself may have caused that."""
 DELIVERY_SHARE = 1 / 2

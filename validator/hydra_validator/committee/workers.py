@@ -14,9 +14,9 @@ from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
 from hydra_node.system.sandbox.confinement import NOTHING, Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 
-LIBRARY_BYTES = 10**9  # that a sandbox occupies before it reads anything
-BASE_BYTES = 3 * 10**9  # that even the smallest work may use
-BASE_SECONDS = 300.0  # likewise: the first job after an installation compiles the kernels
+LIBRARY_BYTES = 10**9  # the memory that a sandbox occupies before it reads anything
+BASE_BYTES = 3 * 10**9  # the memory that even the smallest work may use
+BASE_SECONDS = 300.0  # the time that even the smallest work may take, since the first job compiles the kernels
 TURN_SECONDS = 60.0
 MIN_PAUSE_SECONDS = 15.0
 _REMEMBERED_FAILURES = 10_000

@@ -37,7 +37,7 @@ _SAMPLE, _NOISE_ROWS = 1024, 64
 
 @dataclass(frozen=True, slots=True)
 class AnomalyDetector:
-    """Adds up three measures, each in units of the reference's own spread.
+    """Scores how unusual an item is: the sum of three measures, each in units of the reference's own spread.
 
     - The distance to the nearest reference item (Ramaswamy et al. 2000) is sharp if the reference is clean.
     - The mean distance to the ten nearest items of the reference's `core` holds if the reference has anomalies itself.
@@ -132,7 +132,8 @@ class TopicBoundary:
     Attributes:
         reference: The reference set.
         remote: The distance to the nearest reference item that most of an absent group stays within.
-        remote_by_class: That to the nearest item of its own class, for the classes that the reference knows well.
+        remote_by_class: Like `remote`, to the nearest item of the same class, for the classes that the reference knows
+            well.
         unrelated: The distance to the nearest reference item beyond which an item is off topic in any submission.
         affinity: The measure for a whole submission, if the features are embeddings.
     """

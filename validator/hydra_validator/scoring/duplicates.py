@@ -56,8 +56,8 @@ class DuplicateIndex:
     """The reference and the items that were accepted so far.
 
     Attributes:
-        known: These items, the reference first.
-        reference_size: How many of them are the reference.
+        known: The indexed items, the reference first.
+        reference_size: The number of reference items in `known`.
         obvious: The novelty (3,) up to which an item is a copy in any submission.
         limits: The novelty (levels, 3) at each of `_LEVELS`.
     """

@@ -27,7 +27,7 @@ def select_junk(suspicion: NDArray[Any], flagged: Mask, honest_rate: float | Val
         suspicion: Ranks the items (n,), the highest first.
         flagged: The items (n,) that failed the check.
         honest_rate: The chance that an honest item is flagged, for all items or for each (n,).
-        junk_rate: The chance that an item of junk is.
+        junk_rate: The chance that a junk item is flagged.
     """
     selected = np.zeros(len(flagged), np.bool_)
     if not flagged.any():

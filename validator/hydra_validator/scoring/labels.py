@@ -32,17 +32,17 @@ _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in item
 
 
 class LabelVerdict(IntEnum):
-    """What becomes of a label."""
+    """The outcome of checking an item's label."""
 
     REJECTED = 0
     IMPLAUSIBLE = 1
-    """It is kept, but not paid, or a few wrong labels could ride along in every good submission."""
+    """The item is kept but not paid. Otherwise every good submission could include a few wrong labels for pay."""
     PLAUSIBLE = 2
 
 
 @dataclass(frozen=True, slots=True)
 class LabelAssessment:
-    """What a classifier makes of the labels of `n` items.
+    """A classifier's assessment of the labels of `n` items.
 
     Attributes:
         rank: How many classes score higher than the label, (n,).
@@ -63,7 +63,7 @@ class LabelAssessment:
         return cls((scores > own[:, None]).sum(axis=1), best_other - own, ordered[:, -1] - ordered[:, -2])
 
     def take(self, which: Mask) -> "LabelAssessment":
-        """Return the opinion on some of the items."""
+        """Return the assessment of the selected items."""
         return LabelAssessment(self.rank[which], self.doubt[which], self.confidence[which])
 
     @classmethod
@@ -78,7 +78,7 @@ class LabelAssessment:
 
 @dataclass(frozen=True, slots=True)
 class LabelChecker:
-    """A classifier of the reference, with its opinion on each `known` item when that item is left out."""
+    """A classifier of the reference, with its assessment of each `known` item when that item is left out."""
 
     known: Rows
     width: float
@@ -96,7 +96,7 @@ class LabelChecker:
         return cls(known, width, precision, LabelAssessment.of(scores, one_hot))
 
     def consult(self, rows: Rows) -> tuple[LabelAssessment, LabelAssessment]:
-        """Return the opinion of the reference alone, and that of the reference together with the other `rows`."""
+        """Return two assessments: by the reference alone, and by the reference together with the other `rows`."""
         alone, together = [], []
         for part in _parts(rows):
             classes = np.union1d(self.known.labels, part.labels)

@@ -20,8 +20,8 @@ class Need:
     """The gaps in a reference. An item's gap is its distance to the nearest reference items, relative to that to all.
 
     Attributes:
-        reference: Its features (n, d), in random order.
-        usual: The sorted gaps (n,) of its own items.
+        reference: The reference's features (n, d), in random order.
+        usual: The sorted gaps (n,) of the reference's own items.
         scarcity: The need (classes,) for each class, from 0 if it has an equal share to 1/2 if it is absent.
     """
 

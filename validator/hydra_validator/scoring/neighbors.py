@@ -13,7 +13,7 @@ from hydra_validator.scoring.evidence import percentile
 from hydra_validator.scoring.rows import Features, Integers
 
 FAR = 1 << 40
-"""Exceeds every squared distance between rows."""
+"""A squared distance that exceeds every real one between rows."""
 _SAMPLE = 256  # rows
 _AT_ONCE = 1 << 22  # features of a pool that are converted to float64
 

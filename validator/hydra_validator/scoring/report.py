@@ -85,7 +85,7 @@ class _Leaf(Document, frozen=True, kw_only=True):
 
 
 class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The whole document. `challenger` is empty if there is none."""
+    """The evidence document of a campaign's round. `challenger` is empty if there is none."""
 
     version: Literal[1]
     kind: Literal["quality"]

@@ -42,10 +42,10 @@ class Rows:
             text's words or a row's cells.
         texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and
             numbers, or what `TextEncoder` finds when it reads a text forward and backward.
-        signature: By what (n, s) the sources of its content are sought. If s is 0, that is its appearance.
-        absurd: Whether it is worthless on its face (n,), like an image of one color.
+        signature: The vectors (n, s) by which the sources of copies are searched. If s is 0, `appearance` is used.
+        absurd: Mask (n,) of the items that are obviously worthless, like an image of one color.
         language: The ISO 639 code (n,) of a text, once its submission is known, and otherwise "".
-        thin: Whether (n,) the reference has too few examples of its class. The scorer sets it, like `language`.
+        thin: Mask (n,) of the items whose class has too few reference examples. The scorer sets it, like `language`.
     """
 
     labels: Integers

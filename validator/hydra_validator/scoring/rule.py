@@ -42,8 +42,8 @@ def judge_submission(counts: Counter[str], checked: Counter[str]) -> SubmissionR
     """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
 
     Args:
-        counts: Its items by reason, without the exact duplicates.
-        checked: Those among them that the scorer was able to judge, or all if the sponsor vouches for them.
+        counts: The number of the submission's items by reason, without the exact duplicates.
+        checked: The same counts for the items that the scorer could judge, or for all if the sponsor vouches for them.
     """
     benefit = Counter({"": min(_BENEFIT_OF_DOUBT, counts[""] - checked[""])})
     kept = 1.0
@@ -71,8 +71,8 @@ def buckets(need: Values, novelty: Values, kept: float) -> Integers:
     """Return the scores (n,) of a submission's accepted items.
 
     Args:
-        need: From 0 to 1 for each item, (n,). The most needed item earns twice as much as the least needed.
-        novelty: For each item, (n,). Below 1 it may be a copy, and earns less.
+        need: The need (n,) for each item, from 0 to 1. The most needed item earns twice as much as the least needed.
+        novelty: The novelty (n,) of each item. Below 1 the item may be a copy, and earns less.
         kept: The share of its pay that the submission has `retained`.
     """
     worth = (1 + need) * np.minimum(1, np.square(novelty)) * kept

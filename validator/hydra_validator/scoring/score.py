@@ -116,9 +116,9 @@ def score_campaign(
 
     Args:
         reference: The sponsor's reference set.
-        submissions: In the order of their commits on chain.
+        submissions: The revealed submissions, in the order of their commits on chain.
         schema: The form of the items.
-        seed: From 0 to 2^31 - 1; unknown to contributors when they commit.
+        seed: Random seed from 0 to 2^31 - 1, which contributors do not know when they commit.
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
         languages: The ISO 639 codes of the languages that it accepts besides those of the reference.

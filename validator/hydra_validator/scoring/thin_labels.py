@@ -26,9 +26,9 @@ class _Ranks(NamedTuple):
     """Ranks of the items with a thin label. They are NaN for other items, and where there is too little to compare.
 
     Attributes:
-        in_reference: Of the submitted items (n,), among the reference's items of covered classes.
-        in_submission: Of the submitted items (n,), among those that the submission labels otherwise.
-        of_examples: Of the reference's items (m,), among the same.
+        in_reference: The ranks (n,) of the submitted items among the reference's items of covered classes.
+        in_submission: The ranks (n,) of the submitted items among those that the submission labels otherwise.
+        of_examples: The ranks (m,) of the reference's items among the items that the submission labels otherwise.
     """
 
     in_reference: Values

@@ -7,7 +7,7 @@ from hydra_node.allreduce.core import messages as msg
 
 MAX_MESSAGES = 32
 MAX_VECTORS = 2
-"""Per sender. What exceeds them is retransmitted once it is due."""
+"""The most vectors buffered per sender. Further ones are dropped, and retransmitted when they are due."""
 
 
 class EarlyMessages:

@@ -50,7 +50,7 @@ from hydra_node.batching.telemetry import MAX_SECONDS, Telemetry
 MAX_DISPUTES = 4
 """Vectors that the leader fetches per attempt."""
 MAX_UNPROVEN_RETRIES = 2
-"""Per step, without owners that needed relays while further contributions were left unchecked."""
+"""How often a step is retried without the owners that needed relays while other contributions were left unchecked."""
 
 
 class Delay(NamedTuple):
@@ -166,7 +166,7 @@ def _agree(reported: ShardReceipt, expected: ShardReceipt) -> bool:
 T = TypeVar("T")
 
 MAX_ATTEMPT_JUMP = MAX_ATTEMPT_GAP // 16
-"""Small enough that an acceptor that missed some attempts still finds the next one plausible."""
+"""The largest increase of the attempt number. An acceptor that missed some attempts still finds the next plausible."""
 
 
 @dataclass(slots=True)
@@ -183,7 +183,10 @@ class Proposal:
 
 
 class Proposer:
-    """Active only while all members of lower `rank` (index in the view) are due for removal."""
+    """A member's Paxos proposer.
+
+    It is active only while all members of lower `rank` in the view are due for removal.
+    """
 
     def __init__(self, slot: Slot) -> None:
         self.slot = slot

@@ -16,7 +16,7 @@ from hydra_node.allreduce.tensor.codec import EMPTY_PIECE, Piece
 from hydra_node.allreduce.tensor.vectors import Vector
 
 MAX_PER_SENDER = 2
-"""Per step. A second contribution covers different ranges or comes from another incarnation."""
+"""The most contributions kept per sender and step. A second one has other ranges or another incarnation."""
 
 
 @dataclass(slots=True)

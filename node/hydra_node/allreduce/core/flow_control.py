@@ -11,7 +11,7 @@ share so that further identities gain nothing.
 from typing import NamedTuple
 
 MIN_PAUSE_BUDGET = 40.0  # seconds
-BUDGET_VECTORS = 12  # that can be sent in the longest pause; a committee restarts a swarm after 20 at the earliest
+BUDGET_VECTORS = 12  # the longest pause, in vector transfers; a committee restarts after 20 at the earliest
 REFILL_RATE = 0.1  # seconds of pause for each second of training
 REQUEST_SECONDS = 3.0  # after which a request lapses, unless a heartbeat has renewed it
 
@@ -43,7 +43,7 @@ class FlowControl:
         """Return whether the next step should wait. Call it again at least once per heartbeat until it says no.
 
         Args:
-            height: That of a log which contains every committed step.
+            height: The height of a log that contains every committed step.
             vector_seconds: The time to send one step's result over a slow link.
             now: The current time, in seconds.
         """

@@ -48,7 +48,7 @@ Names = Annotated[tuple[Name, ...], msgspec.Meta(max_length=256)]
 
 
 MAX_BODY = MAX_HEADER - 1024
-"""Leaves room for the transport's own fields."""
+"""The most bytes of a message body in a frame's header. The rest is for the transport's own fields."""
 MAX_LONG_BODY = 512 * 1024
 Buffers = tuple[memoryview, ...]
 

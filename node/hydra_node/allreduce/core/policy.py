@@ -150,7 +150,10 @@ class Roster:
         return proposer in self._proposers(present, turn)
 
     def _proposers(self, present: Set[str], turn: int) -> list[str]:
-        """Return those whose turn has come. The first member has two, since anybody can waste one by being absent."""
+        """Return the members whose turn has come.
+
+        The first has two turns, since anybody can waste one by being absent.
+        """
         if turn == 0:
             return list(self.members)[:1]
         return [peer for peer in self.members if peer in present][:turn]

@@ -24,7 +24,7 @@ GENESIS_VIEW = 0
 EPOCH_VIEWS = 2**32
 """Each epoch numbers its views from its own multiple of this, so view numbers are ordered across epochs."""
 TAKEOVER_ATTEMPT = -1
-"""Reserved: never used by Paxos."""
+"""The attempt number that marks a takeover. Paxos never uses it."""
 STAND_IN_VIEW = 2
 """View size at which a new incarnation may vote for its predecessor, provided the other member has not restarted."""
 NO_DIGEST = b""

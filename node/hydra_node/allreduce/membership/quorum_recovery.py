@@ -18,7 +18,7 @@ from hydra_node.allreduce.core.record import EPOCH_VIEWS, STAND_IN_VIEW, Record,
 DISCOVERY_TIMEOUT_FACTOR = 24
 """Multiple of `failure_timeout` for which a restarted member waits for discovered peers that have not responded."""
 MINUTE = 60 * 10**9
-"""In nanoseconds, the unit of incarnations."""
+"""One minute in nanoseconds, the unit of incarnations."""
 
 
 @dataclass(frozen=True, slots=True)

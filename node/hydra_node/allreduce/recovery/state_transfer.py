@@ -34,8 +34,8 @@ BATCH_BYTES = 4 * 1024 * 1024  # of results in one response, unless a single one
 MAX_CHUNK = 1024 * 1024  # bytes of a snapshot in one response
 MAX_SNAPSHOTS = 2
 STATE_BYTES_PER_PARAMETER = 12  # the weight and two moments, in float32
-FOLLOWER_HEARTBEATS = 10  # of silence, after which a peer is forgotten
-READER_HEARTBEATS = 120  # likewise, while it downloads a snapshot
+FOLLOWER_HEARTBEATS = 10  # silent heartbeats after which a peer is forgotten
+READER_HEARTBEATS = 120  # silent heartbeats after which a peer that downloads a snapshot is forgotten
 
 
 @dataclass(frozen=True, slots=True, eq=False)

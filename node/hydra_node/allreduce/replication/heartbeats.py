@@ -15,7 +15,7 @@ from hydra_node.allreduce.replication.formation import Formation
 from hydra_node.allreduce.replication.replica import Replica
 
 MAX_MESH = 8
-"""In a larger view, the followers watch only the leader, so that their traffic does not grow with the view."""
+"""The largest view in which all members watch each other. In a larger one, followers watch only the leader."""
 IDLE_HEARTBEATS = 6
 """Heartbeats at one height before a member probes peers outside its view."""
 PROBE_HEARTBEATS = 20

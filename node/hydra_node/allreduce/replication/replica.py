@@ -30,14 +30,14 @@ INCARNATION_MODULUS = 2**40
 
 
 class Replica:
-    """One peer's copy of the log, and its standing in the current view.
+    """One peer's copy of the log, and its role in the current view.
 
     It does not fetch what it has missed. It only tells `transfer` of each step, which notices a diverged state, and
     `donor` of each entry, which forwards it to learners.
 
     Attributes:
-        log: None until a swarm is formed or found.
-        proposer: That of the current slot; None if this peer is not a voter.
+        log: The replicated log; None until a swarm is formed or found.
+        proposer: The proposer of the current slot; None if this peer is not a voter.
         swarm_seen_at: After a restart from a checkpoint, when an active member was last heard from.
         is_leaving: Whether the operator has asked this member to leave.
         heartbeat_at: When the next heartbeat is due. A peer that stops being a voter sends one at once.

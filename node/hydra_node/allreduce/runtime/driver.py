@@ -274,7 +274,7 @@ class Collective:
             until_step: Total number of steps to apply.
             eject: Returns whether a peer ID is banned from the job. Called frequently; must not block.
             checkpoint: Output of `checkpoint()` in a previous process, to resume from if all members have failed.
-            state_digest: Of the workload's initial state. Without it, the first step's state is not checked.
+            state_digest: The digest of the workload's initial state. Without it, the first step's state is not checked.
             has_state: If False, the workload's state is unusable. Unless `checkpoint` replaces it, this member founds
                 no swarm, but joins one as a learner and takes a snapshot.
 

@@ -12,14 +12,17 @@ from dataclasses import dataclass
 MAX_OWNERS = 32
 """Bounds the number of peers with which a member exchanges vectors."""
 MIN_PACE = 0.25
-"""Shorter transfers measure latency and scheduling instead of bandwidth."""
+"""The shortest pace that counts, in seconds. Shorter transfers measure latency and scheduling, not bandwidth."""
 MEDIAN_SHARE = 2
 MAX_SHARE = 8
-"""Shares are powers of two, so that noise rarely moves a shard. The cap limits the effect of a false report."""
+"""The largest relative shard size, which limits the effect of a false report.
+
+Shares are powers of two, so that noise rarely moves a shard.
+"""
 MAX_PENALTY = 16
 """Bounds an observed pace, in multiples of the median. An owner that missed its deadline is assigned this value."""
 PENALTY_DECAY = 0.9
-"""Per step. After the largest penalty, a member owns no shard for 17 steps."""
+"""The factor by which a penalty shrinks per step. After the largest penalty, a member owns no shard for 17 steps."""
 
 
 @dataclass(frozen=True, slots=True)

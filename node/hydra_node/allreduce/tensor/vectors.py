@@ -127,7 +127,7 @@ def clip_factors(
     Args:
         norms: The signed L2 norm of each contribution.
         samples: The size of each local batch.
-        slack: How many times longer than expected a contribution may be; 0 disables clipping.
+        slack: The factor by which a contribution's norm may exceed the expected norm; 0 disables clipping.
         max_norm: The norm to which the optimizer clips the whole result, or 0 if it does not.
     """
     counted = [(norm, count) for norm, count in zip(norms, samples, strict=True) if count]

@@ -12,9 +12,9 @@ from hydra_node.chain.bindings.structs import Limits
 from hydra_node.errors import HydraError
 
 USABLE_SHARE = 0.85
-"""Of a nominal size, what a machine must report. Firmware, graphics and the kernel keep part of "8 GB"."""
+"""The fraction of a nominal size that a machine must report. Firmware, graphics and the kernel keep part of "8 GB"."""
 MEMORY_SHARE = 2 / 3
-"""Of the memory that a machine reports, what computations may use."""
+"""The fraction of a machine's reported memory that computations may use."""
 
 
 class JobTooLargeError(HydraError):

@@ -84,7 +84,7 @@ class Parameters:
 
         Args:
             deployer: The account that deploys, which is also the default treasury and guardian.
-            decimals: Those of the token. The profile's amounts are scaled to them; overrides are not.
+            decimals: The token's decimals. The profile's amounts are scaled to them; overrides are not.
 
         Raises:
             HydraError: The profile or a name is unknown, or a value is invalid.

@@ -34,7 +34,7 @@ class Fold(Generic[S]):
 
     Attributes:
         kinds: The events that can change the state.
-        initial: The state before any of them.
+        initial: The state before the first event.
         advance: Takes a state, one or more events that follow it, and the arguments of `EventIndex.fold`, and returns
             the new state. Threads share states, so it must not change the old one. Nodes poll at different times, so
             its result must not depend on how the events are divided into calls. It may query the index, but only

@@ -15,7 +15,7 @@ QUIET_SECONDS = 2.0
 """Shorter outages are routine on a hosted endpoint, and are not reported."""
 REPORT_SECONDS = 30.0
 BRIEF_PATIENCE = 5.0
-"""An operation that gives up this soon reports only its error."""
+"""An operation whose retry timeout is this many seconds or fewer reports only its error, and no outage."""
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ from hydra_node.compute.spec import EngineSpec
 def local_batch(
     spec: EngineSpec, samples: SampleSource, sampler: Sampler, ranges: Iterable[tuple[int, int]]
 ) -> SampleSource:
-    """Return the samples of one contribution. Those of many local steps need not fit in memory, so they are lazy."""
+    """Return the samples of one contribution. With local steps they are read lazily, as they may not fit in memory."""
     selected = samples.select(sampler, ranges)
     return selected if spec.local else selected.read_all()
 

@@ -67,7 +67,7 @@ def map_stream(entries: Sequence[FrozenTensor], contents: Iterable[bytes]) -> di
 
     Args:
         entries: The tensors of the stream.
-        contents: Its files in order, which have `stream_bytes(entries)` bytes in all.
+        contents: The stream's files in order, which have `stream_bytes(entries)` bytes in all.
 
     Raises:
         OSError: The disk is full. This is no HydraError, which a validator could take for a fault of the job.

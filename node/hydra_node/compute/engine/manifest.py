@@ -66,7 +66,7 @@ class FrozenTensor(Document, frozen=True, kw_only=True):
 
     @property
     def type(self) -> TensorType:
-        """How a graph sees it."""
+        """The tensor's type as a graph input."""
         return TensorType(self.dtype, self.shape)
 
 
@@ -95,8 +95,8 @@ def cut(buckets: Sequence[Bucket], lengths: NDArray[np.integer]) -> Iterator[tup
     The bits of a gradient depend on the result, so this rule is part of the protocol (docs/reference/training.md).
 
     Args:
-        buckets: In ascending order of length.
-        lengths: Those of the samples, in ascending order. The last bucket must hold the longest.
+        buckets: The program's buckets, in ascending order of length.
+        lengths: The samples' lengths, in ascending order. The last bucket must hold the longest.
 
     Yields:
         The bucket and the samples of each micro-batch, from the shortest.
@@ -127,7 +127,7 @@ class ProgramManifest(Document, frozen=True, kw_only=True):
 
     Attributes:
         parameters: The trainable tensors, in the order of the flat vector.
-        frozen: The other tensors, in the order in which they are stored.
+        frozen: The tensors that are not trained, in the order in which they are stored.
         cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
         feeds: The dataset columns that the graphs read.
         buckets: The shapes of micro-batches, in ascending order of length.

@@ -34,8 +34,8 @@ COST_TOLERANCE = 4  # even an honest sponsor's bucket costs are only roughly pro
 # journal entry 2, and 2 for temporaries that the allocator retains
 VECTORS = 12
 TRAINER_VECTORS = VECTORS + 2  # its weights and gradient are on both sides of its sandbox
-LOCAL_VECTORS = 4  # that local steps add: the initial weights, their change and the inner optimizer's state
-NODE_BYTES = 1000  # of a parsed graph, with what planning it leaves behind
+LOCAL_VECTORS = 4  # extra vectors for local steps: the initial weights, their change and the inner optimizer's state
+NODE_BYTES = 1000  # memory per node of a parsed graph, including its plan
 RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels, in one process
 TRAINER_RUNTIME_BYTES = 450_000_000  # resident in a trainer and its sandbox together, with all their libraries
 
@@ -188,8 +188,8 @@ def mean_operations(program: Program, lengths: NDArray[np.integer]) -> float:
     whole, so the bound for a step also holds for each contribution to it.
 
     Args:
-        program: A stranger's program.
-        lengths: Those of all samples that the job trains on; zeros without sequences.
+        program: The job's program, which is untrusted.
+        lengths: The lengths of all samples that the job trains on; zeros without sequences.
     """
     spec, buckets = program.spec, program.manifest.buckets
     size = math.ceil(spec.global_batch / spec.inner_steps)

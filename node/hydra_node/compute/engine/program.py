@@ -183,8 +183,8 @@ def write_program(
         graphs: The graphs of each bucket, by its length.
         trainable: Float32 initial weights by input name ("state/<name>"), in the order of the flat vector.
         frozen: The other weights and the graphs' constants, by input name.
-        encodings: How to store those that should take fewer than 32 bits; see `weights.encode`.
-        cache_weights: As in the manifest.
+        encodings: The encoding of each frozen weight that should take fewer than 32 bits; see `weights.encode`.
+        cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
         hidden: The keys of `trainable` whose updates Muon orthogonalizes.
         targets_per_sample: The constant that divides each sample's loss.
 

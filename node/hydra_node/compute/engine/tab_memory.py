@@ -11,9 +11,9 @@ from hydra_node.compute.exact.weights import Encoding
 from hydra_node.errors import UnsupportedModelError
 
 PHONE_BYTES = 700_000_000
-"""A job gives up speed to keep a tab this small, which is about a third of a cheap phone's memory."""
+"""The memory target of a browser tab, about a third of a cheap phone's. A job gives up speed to meet it."""
 MAX_BYTES = 3 << 30
-"""The most on any device. WebAssembly has addresses of 32 bits."""
+"""The most memory that a browser tab may use on any device. WebAssembly has addresses of 32 bits."""
 
 _PAGE_BYTES = 200_000_000  # the browser's process, the page and its threads
 _MESSAGE_COPIES = 4  # of the parameters or the gradient, on their way or awaiting garbage collection

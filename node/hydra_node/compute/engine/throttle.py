@@ -19,7 +19,7 @@ class Throttle:
     Attributes:
         limit: The fraction of the time to compute, in (0, 1].
         cpu_clock: Returns the computation's CPU seconds per thread.
-        counted: Its last reading.
+        counted: The last reading of `cpu_clock`.
         resume_at: The `time.perf_counter` at which the computation so far is within the limit.
     """
 

@@ -47,9 +47,9 @@ def memory_bytes(
 
     Args:
         graphs: The graphs that one executor runs.
-        frozen_names: The names of its frozen inputs.
-        encodings: How they are stored. The default is 32 bits.
-        cache_weights: As for `executor`.
+        frozen_names: The names of the executor's frozen inputs.
+        encodings: The encoding of each frozen input. The default is 32 bits.
+        cache_weights: Whether the executor keeps frozen operands in quantized form.
     """
     from hydra_node.compute.exact.fused import planner
 

@@ -33,7 +33,7 @@ class ValueKind(enum.IntEnum):
 
     @property
     def dtype(self) -> DType:
-        """How the graph stores it."""
+        """The element type in which a graph stores values of this kind."""
         return DType.FLOAT if self is ValueKind.FLOAT else DType.INT
 
 

@@ -42,9 +42,9 @@ class DeviceCheck:
     """Whether an OpenCL device may be used.
 
     Attributes:
-        device: Its name, such as "opencl:0".
-        description: Its model, driver and memory.
-        fault: Why it may not. It is empty if the device has passed the self-test.
+        device: The device's name, such as "opencl:0".
+        description: The device's model, driver and memory.
+        fault: Why the device may not be used; empty if it has passed the self-test.
         speed: The result of `speed`, or 0 for a device with a fault.
     """
 
@@ -114,8 +114,8 @@ class GuardedExecutor(Executor):
 
     Args:
         frozen: The inputs that never change.
-        preferred: The device's executor for them.
-        create_cpu: Creates the CPU's. None is kept beside the device's, because its arena would lie idle.
+        preferred: The executor on the device.
+        create_cpu: Creates the CPU executor on demand. One that was kept beside the device's would waste its arena.
         must_be_faster: Whether to give up the device unless it runs the first graph faster than the CPU.
     """
 

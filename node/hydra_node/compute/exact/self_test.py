@@ -25,10 +25,10 @@ class SelfTestError(HydraError):
 
 
 class KnownResult(msgspec.Struct, omit_defaults=True):
-    """One known result.
+    """A test vector: a graph, its inputs, and the digests that its outputs must have.
 
     Attributes:
-        name: What it tests.
+        name: The name of the tested computation.
         graph: The output of `Graph.to_bytes`.
         inputs: The little-endian bytes of each input, in base64.
         digests: The BLAKE3 hash of each output's bytes, in hexadecimal.

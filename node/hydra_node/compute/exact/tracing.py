@@ -150,7 +150,7 @@ def per_sample_losses(result: Tensor | Mapping[str, Tensor], samples: int) -> Te
 
 
 def named_scores(result: Tensor | Mapping[str, Tensor], names: Sequence[str]) -> dict[str, Tensor]:
-    """Return those of `names` that the result of a `Loss` has. A single tensor is the "loss"."""
+    """Return the outputs of a `Loss` that are listed in `names`. A single tensor is the "loss"."""
     scores = {"loss": result} if isinstance(result, Tensor) else result
     return {name: scores[name] for name in names if name in scores}
 

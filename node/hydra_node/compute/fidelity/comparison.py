@@ -113,7 +113,7 @@ class Comparison:
             graphs: The gradient graph for each of the batches.
             batches: Micro-batches, whose results are added.
             trainable: The graphs' trainable inputs.
-            frozen: Their frozen inputs and constants.
+            frozen: The graphs' frozen inputs and constants.
 
         Raises:
             UnsupportedModelError: They differ by more than rounding explains.
@@ -152,7 +152,7 @@ class Comparison:
 
         Args:
             whole: The batch.
-            parts: Its samples in the same order. They may be filled up with samples of weight zero.
+            parts: The batch's samples in the same order, in parts that may be padded with samples of weight zero.
             backward: Whether to compare the gradients too, and not only each sample's loss.
         """
         # Real draws depend on the shape of a tensor, so they would differ between the whole and its parts.

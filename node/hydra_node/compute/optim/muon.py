@@ -25,7 +25,7 @@ class Matrix(NamedTuple):
 
     @property
     def stop(self) -> int:
-        """The index after its last element."""
+        """The index in the flat vector after the matrix's last element."""
         return self.start + self.rows * self.columns
 
     @property
@@ -37,13 +37,13 @@ class Matrix(NamedTuple):
 
     @property
     def working_bytes(self) -> int:
-        """The memory that orthogonalizing it takes."""
+        """The bytes of memory needed to orthogonalize the matrix."""
         short, long = sorted((self.rows, self.columns))
         graphs = [_product_graph(short, long, short), _product_graph(short, short, long)]
         return backends.memory_bytes(graphs, ()) + _TEMPORARIES * 4 * short * long
 
     def view(self, vector: Vector) -> Vector:
-        """Return its part of `vector`, with the shape (rows, columns)."""
+        """Return the matrix as a view of `vector`, with the shape (rows, columns)."""
         return vector[self.start : self.stop].reshape(self.rows, self.columns)
 
 

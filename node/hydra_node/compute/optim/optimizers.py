@@ -28,7 +28,7 @@ class Optimizer:
         settings: The algorithm, its learning rate and its schedule. `LocalSteps` selects DiLoCo's outer optimizer,
             which is SGD with Nesterov momentum.
         size: The length of the parameter vector.
-        steps: The length of the schedule.
+        steps: The length of the learning rate schedule, in steps.
         hidden: The matrices that Muon orthogonalizes, in the order of the vector. Other algorithms ignore them.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
         threads: The CPU threads to use.

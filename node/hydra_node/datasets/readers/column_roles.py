@@ -15,7 +15,7 @@ LABELS = (
     ("y",),
     ("ner_tags", "ner", "ner_labels"),
 )
-"""Conventional names, in tiers of decreasing priority."""
+"""Conventional names of label columns, in tiers of decreasing priority."""
 POSSIBLE_LABELS = (labels.SCORE_NAMES, ("tags", "pos_tags", "upos", "categories", "genres", "topics", "emotions"))
 """Names of labels in a narrow table. Among many columns, they are more likely the metadata of a text corpus."""
 _NARROW_TABLE = 3

@@ -114,7 +114,7 @@ class LabelLists:
     """The classes in a column that has several per row. `add` every cell before you `read` any.
 
     Attributes:
-        separator: As for `values.split`.
+        separator: The text between the classes of a cell; see `values.split`.
         is_set: Whether a cell is a set of classes, as opposed to a tag for each word.
     """
 

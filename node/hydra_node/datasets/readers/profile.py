@@ -35,7 +35,7 @@ Form = Literal[
 
 @dataclass
 class DateSums:
-    """The number of some dates, the sum of their seconds, and that of their squares."""
+    """Running totals of a column's dates: their count, and the sums of their seconds and squared seconds."""
 
     count: int = 0
     total: int = 0
@@ -66,7 +66,7 @@ class ColumnProfile:
         shape: Shape of the first array.
         corrupt: Locations of unreadable images, with reasons.
         longest: Length of the longest text or conversation, in UTF-8 bytes.
-        most_characters: The same in characters.
+        most_characters: Length of the longest text or conversation, in characters.
         squares: Sum of the numbers' squared deviations from `mean`.
         date_sums: The values that are dates, under each order of day and month.
     """

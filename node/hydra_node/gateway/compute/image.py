@@ -17,9 +17,9 @@ from hydra_node.compute.exact.graph import Array, Graph
 from hydra_node.compute.exact.weights import CompactWeight, Frozen, compact_encodings, encoding_of, widen
 
 MODULE_BYTES = 1 << 16
-"""The start of the memory, which belongs to the WebAssembly module itself."""
+"""The bytes at the start of the memory that are reserved for the WebAssembly module itself."""
 MAX_THREADS = 4
-"""Every instruction waits for its slowest thread, and few phones have more fast cores than this."""
+"""The most threads in a browser. Every instruction waits for the slowest, and few phones have more fast cores."""
 
 _STACK_BYTES = 1 << 16  # the machine does not recurse, and keeps no array on the stack
 _TABLE_BYTES = VECTOR_BYTES * pieces(16 * REGISTERS, VECTOR_BYTES)
@@ -30,7 +30,7 @@ _LARGE_WEIGHT_BYTES = 1 << 16  # a smaller one is not worth a request of its own
 
 
 class MemoryRegion(msgspec.Struct, frozen=True):
-    """`size` bytes of the memory."""
+    """A region of `size` bytes in the WebAssembly machine's memory."""
 
     address: int
     size: int
@@ -108,7 +108,7 @@ class Image:
             frozen: The inputs that never change.
             inputs: The address of each other input.
             totals: The address to which each output is added.
-            cache_weights: As for `backends.executor`.
+            cache_weights: Whether to keep frozen operands in quantized form, which takes memory and saves time.
         """
         encodings = compact_encodings(frozen)
         plans = [planner.plan(graph, frozen, encodings, cache_weights=cache_weights) for graph in graphs]

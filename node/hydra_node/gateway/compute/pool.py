@@ -41,10 +41,10 @@ _log = logging.getLogger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ComputeOptions:
-    """A gateway's terms.
+    """A gateway's commission, and how much of its browsers' work it checks.
 
     Attributes:
-        commission: Its share of the pay for its browsers' samples, in basis points.
+        commission: The gateway's share of the pay for its browsers' samples, in basis points.
         check_rate: The fraction of the results that it recomputes even for a full bond.
         newcomer_share: The fraction of its own computation that may go into further checks, for smaller bonds.
     """
@@ -77,16 +77,17 @@ class _Sent(NamedTuple):
 
 @dataclass(eq=False)
 class Browser:
-    """A connection. Only the pool changes it.
+    """The state of one connected browser. Only the `BrowserPool` changes it.
 
     Attributes:
-        visitor: Whose it is.
+        visitor: The browser's signing and payout addresses, and its subnet.
         send: Sends an assignment. Must not block.
         reject: Ends the connection with a reason. Must not block.
-        pace: None until it has answered a trial.
-        held: Its unanswered assignments, oldest first.
-        delivered: Its timely results in the latest gradient.
-        is_useful: Whether it had any in the latest complete one. It then keeps its place at a full gateway.
+        pace: The browser's measured speed; None until it has answered a trial.
+        held: The browser's unanswered assignments, oldest first.
+        delivered: The number of results that the browser returned in time for the latest gradient.
+        is_useful: Whether the browser contributed to the latest complete gradient. It then keeps its place at a full
+            gateway.
     """
 
     visitor: Visitor
@@ -129,11 +130,11 @@ class _Wave:
     """Micro-batches in progress.
 
     Attributes:
-        tasks: All of them, in the job's order.
-        unassigned: From the largest, which best repays a browser's upload, to the smallest.
-        outstanding: Those that browsers have yet to answer, by the number of the assignment.
-        drawn: Those whose answer the gateway has yet to check.
-        busy_until: When the gateway should finish the one that it is computing.
+        tasks: All tasks of the gradient, in the job's order.
+        unassigned: The tasks that nobody has taken, largest first, since a large one best repays a browser's upload.
+        outstanding: The tasks that browsers have yet to answer, by the number of the assignment.
+        drawn: The tasks whose answer the gateway has yet to check.
+        busy_until: When the gateway should finish the task that it is computing.
     """
 
     parameters: Vector
@@ -151,7 +152,7 @@ class BrowserPool:
     Args:
         ledger: Knows the bonds, and records the work.
         job_id: A job that is open in the ledger.
-        terms: Its terms.
+        terms: The wages that the gateway offers in this job.
         options: How much to check.
         draws: Selects the results to check. Defaults to the system's generator, which browsers cannot predict.
         clock: Returns monotonic seconds.

@@ -50,7 +50,7 @@ class _Connection:
 
     Attributes:
         outbox: The assignments to send. The pool gives a browser only a few at a time.
-        unanswered: The numbers of those that were sent, each with the timer of its deadline.
+        unanswered: The numbers of the assignments that were sent, each with the timer of its deadline.
         reason: Why the socket must close.
     """
 
@@ -82,7 +82,7 @@ class ComputeService:
     Args:
         client: Chain client with the trainer's wallet.
         ledger: The gateway's books.
-        options: Its terms.
+        options: The gateway's commission and check rates.
         keep_inputs: Called with a job before any browser works on it, so that a lie can be traced. May block.
         trains: Whether the gateway takes jobs. If not, it only serves the accounts from earlier ones.
     """

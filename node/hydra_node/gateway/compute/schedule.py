@@ -27,9 +27,9 @@ class Pace:
     """A device's measured speed and link.
 
     Attributes:
-        compute: For one operation.
-        round_trip: For receiving the parameters and sending a result.
-        upload: For sending a result.
+        compute: The seconds for one counted operation.
+        round_trip: The seconds for receiving the parameters and sending a result.
+        upload: The seconds for sending a result.
     """
 
     compute: float
@@ -64,14 +64,14 @@ class Pace:
 
 
 class MeasuredBrowser(NamedTuple):
-    """A measured browser.
+    """A browser whose speed is known, so that the scheduler can give it work.
 
     Attributes:
-        pace: Its speed and link.
-        backlog: The time until it should have answered what it holds.
-        has_parameters: Whether it has been sent those of this gradient.
-        room: How many assignments it can take now.
-        quota: How many more it may get in this gradient.
+        pace: The browser's speed and link.
+        backlog: The seconds until the browser should have answered its current assignments.
+        has_parameters: Whether the browser has been sent the parameters of this gradient.
+        room: How many assignments the browser can take now.
+        quota: How many more assignments the browser may get in this gradient.
     """
 
     pace: Pace
@@ -97,10 +97,10 @@ def plan(
     Candidates without room take part too. Otherwise a slow device would get what a fast one could still deliver sooner.
 
     Args:
-        sizes: Those of the unassigned micro-batches, in the order in which to give them away.
+        sizes: The counted operations of each unassigned micro-batch, in the order in which to assign them.
         candidates: The browsers. Of two equal ones, the first is preferred.
         own_pace: The gateway's time for one operation.
-        own_backlog: Its time for the micro-batch in progress, and for the checks that are due.
+        own_backlog: The seconds that the gateway needs for its current micro-batch and for the checks that are due.
     """
     if not sizes:
         return

@@ -71,9 +71,9 @@ FEE_DIVISOR = 3
 """Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
 CONCURRENCY = 32
 COMMIT_GAS = 400_000
-"""A fixed limit, because a contributor with code could make its signature check burn a whole block."""
+"""The gas limit of a commitment. It is fixed, since a contributor's code could burn a block in its signature check."""
 SUBMISSION_GAS = 900_000
-"""Approval, commitment, reveal, claim, permit, transfer and the bond's return."""
+"""The gas of one submission: approval, commitment, reveal, claim, permit, transfer and the bond's return."""
 
 
 class RelayStage(StrEnum):

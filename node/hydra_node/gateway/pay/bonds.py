@@ -58,7 +58,7 @@ def check_probability(terms: WageTerms, backing: int, samples: int, floor: float
     """Return the probability with which to recompute a result.
 
     Args:
-        terms: Those of the job.
+        terms: The wages that the gateway offers in the job.
         backing: The browser's bond in this job, plus the amount for which the operator vouches.
         samples: The most samples that the result covers.
         floor: The lowest probability, however large the bond.

@@ -31,14 +31,14 @@ class InvitationState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """An operator's word for one device.
+    """An invitation with which a gateway's operator vouches for one device.
 
     Attributes:
-        number: Identifies it.
+        number: The invitation's ID.
         cap_wei: The amount for which the operator vouches.
-        state: Whether it is in use.
+        state: Whether the invitation is unused, in use or revoked.
         signer: The address of the key that has used it, if any.
-        link: What the device opens. It is known only when the invitation is made.
+        link: The URL that the device opens. It is known only when the invitation is made.
     """
 
     number: int

@@ -31,7 +31,7 @@ from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.visitor import Visitor
 from hydra_node.system import filesystem
 
-MAX_POSITIONS = 1000  # of strangers in one job, each of which can cost the gateway a transfer
+MAX_POSITIONS = 1000  # the most strangers with pay in one job, since each can cost the gateway a transfer
 SUBNET_SHARE = 8  # a subnet may open one in this many of the positions that the others leave
 REGULAR_DIVISOR = 20  # a key with this part of a full bond is no stranger
 ABSENCE_SECONDS = 30 * 86_400  # after which a bond is sent unasked, since its owner may have lost the key
@@ -68,11 +68,11 @@ class GatewayAccount(msgspec.Struct):
     """What a gateway knows about one key across jobs.
 
     Attributes:
-        payout: Where its pay goes.
+        payout: The address that receives the key's pay.
         bond: Held-back wei that are pledged to no job.
-        earned: The wei of all its certified work.
-        paid: The wei that it has been sent.
-        samples: All that were accepted.
+        earned: The wei that the key has earned with certified work.
+        paid: The wei that were sent to the payout address.
+        samples: The number of samples accepted from the key.
         seen_at: The Unix time of its latest connection or result.
         withdrawals: How often it has asked to leave. It signs this number, so a request cannot be replayed.
         is_leaving: Whether nothing is to be held back.
@@ -108,13 +108,13 @@ class JobBook(msgspec.Struct):
 
     Attributes:
         terms: What was promised when the gateway first offered the job.
-        positions: By key.
+        positions: The wei that each key has at stake in the job.
         segments: How many certified segments have been turned into wages.
         is_convicted: Whether validators have found a false step of the gateway's.
         is_traced: Whether the gateway has recomputed that step.
         computed: The samples that the gateway has computed.
         delegated: The samples that it has accepted from browsers.
-        checked: Those of them that it has recomputed.
+        checked: The delegated samples that the gateway has recomputed.
         banned: The keys that it has caught lying.
     """
 
@@ -355,7 +355,7 @@ class PayoutBook:
                     self._release(signer, account)
 
     def statement(self, signer: str) -> Statement:
-        """Return where a key's money is. That of an unknown key is all zero."""
+        """Return a key's balances, which are all zero for an unknown key."""
         with self.transaction() as db:
             credited = dict(db.execute("SELECT job, SUM(samples) FROM credits WHERE signer = ? GROUP BY job", [signer]))
             pending = locked = 0

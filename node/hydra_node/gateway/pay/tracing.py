@@ -31,7 +31,10 @@ from hydra_node.runner.replay import sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 
 EXTRA_SECONDS = 86_400.0
-"""Beyond a trainer's limit for a micro-batch, or a lie about a sample that is slower than counted could not be traced.
+"""CPU seconds that tracing may take beyond a trainer's limit for a micro-batch.
+
+Without them, a lie about a sample that is slower than counted could not be traced.
+
 
 Only a conviction is traced, so validators have already finished the same computation.
 """
@@ -54,7 +57,7 @@ def find_liars(model: Model, samples: SampleSource, step: int, results: Iterable
     Args:
         model: Holds the parameters before the step.
         samples: The gateway's local batch.
-        step: Its number.
+        step: The number of the false step.
         results: What browsers have signed in that step.
     """
     true_digests: dict[bytes, str] = {}

@@ -55,7 +55,7 @@ class FetchingReader:
             raise ContentNotFoundError(f"block {cid} not found: no peer delivered it") from error
 
     async def prefetch(self, cids: Sequence[Cid]) -> None:
-        """Fetch those of `cids` that are missing, for as long as some of them arrive."""
+        """Fetch the missing blocks among `cids`, for as long as some of them arrive."""
         if self._fetch is None:
             return
         missing = await to_store_thread(self._store.missing, cids)

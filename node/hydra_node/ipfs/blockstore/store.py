@@ -190,7 +190,7 @@ class BlockStore:
         return self._path(cid.digest).is_file()
 
     def missing(self, cids: Iterable[Cid]) -> list[Cid]:
-        """Return those of `cids` that are not present, each once."""
+        """Return the CIDs among `cids` that the store lacks, each once."""
         return [cid for cid in dict.fromkeys(cids) if not self.has(cid)]
 
     def size(self, cid: Cid) -> int:

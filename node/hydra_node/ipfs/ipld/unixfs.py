@@ -28,7 +28,7 @@ _Field = descriptor_pb2.FieldDescriptorProto
 
 
 MAX_LINKS = 8192
-"""More than fit in the largest unsharded directory. Bounds the time that one block takes to decode."""
+"""The most links in a node, which bounds its decoding time. The largest unsharded directory has fewer."""
 
 
 @dataclass(frozen=True, slots=True)

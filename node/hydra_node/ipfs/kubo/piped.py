@@ -32,7 +32,7 @@ class _Pin(msgspec.Struct, tag=True):
 
 
 class BlockService:
-    """The parent's side, for the sandboxes of one job.
+    """Serves blocks from the parent process to the sandboxes of one job.
 
     A child may read only what `allow` has named, and what that links to. The store asks peers for any block that it
     lacks, so a child that could choose a CID could send them a message in it, such as a piece of sealed data.
@@ -97,7 +97,7 @@ class BlockService:
 
 
 class PipedClient(IpfsClient):
-    """The child's side. It reads and adds content like any client, with the timeouts of the parent's."""
+    """The IPFS client inside a sandbox. It reads and adds content through the parent's client, with its timeouts."""
 
     def __init__(self) -> None:
         super().__init__("the sandbox's pipe")

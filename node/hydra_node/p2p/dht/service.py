@@ -318,7 +318,7 @@ STATE_FILE = "dht.json"
 MAX_FOUND = 512
 MAX_LOADED_CONTACTS = 64
 REPUBLISH_SECONDS = 20.0
-"""The first interval, which is short because a new network changes quickly. It doubles up to a third of the TTL."""
+"""The first interval for republishing a record, short since a new network changes fast. It doubles up to TTL / 3."""
 SEQUENCE_MARGIN = 60_000
 """How far the sequence number (in milliseconds) may have advanced since it was last saved."""
 

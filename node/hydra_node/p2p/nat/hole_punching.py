@@ -19,7 +19,7 @@ from hydra_node.p2p.transport import tcp
 from hydra_node.p2p.transport.probe import probing
 
 PUNCH_SECONDS = 5.0
-"""Long enough for the operating system to repeat a lost SYN twice."""
+"""How long hole punching lasts: long enough for the operating system to repeat a lost SYN twice."""
 MAX_REDIAL_SECONDS = 0.05
 _REMOTE_IPV6 = ("2001:db8::1", 9)
 

@@ -80,7 +80,7 @@ class PeerNode:
         """The bound IP address; 0.0.0.0 or :: for all interfaces."""
         self.address: PeerAddress | None = None
         self.partners: frozenset[PeerId] = frozenset()
-        """The peers that are no strangers, wherever they connect from."""
+        """The peers that are never treated as strangers, wherever they connect from."""
         self.stranger_uploads = UploadScheduler(options.stranger_limit, self.origin)
         self._options = options
         self._bootstrap = list(bootstrap)

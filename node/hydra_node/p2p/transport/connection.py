@@ -47,7 +47,7 @@ class Connection:
 
     Attributes:
         host: The peer's IP address, or "" if the connection is relayed.
-        nonce: That of the handshake. Only the two peers know it, and it names the connection when it moves.
+        nonce: The handshake's nonce. Only the two peers know it, and it names the connection when it moves.
         dialed: If this node dialed, the incarnation of the peer that answered (see `handshake`).
         last_received: The `time.monotonic()` at which the latest byte arrived.
     """

@@ -19,9 +19,9 @@ class Probe:
     """What a peer tells every caller.
 
     Attributes:
-        peer_id: Its authenticated identity.
-        observed: The address from which it saw the call come.
-        clock_offset: Seconds by which its clock is ahead of this machine's.
+        peer_id: The peer's authenticated ID.
+        observed: This machine's address as the peer sees it.
+        clock_offset: Seconds by which the peer's clock is ahead of this machine's.
     """
 
     peer_id: PeerId

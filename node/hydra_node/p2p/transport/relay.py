@@ -37,7 +37,7 @@ CHUNK = 64 * 1024
 WINDOW = 8
 """Maximum chunks in flight per direction."""
 MAX_TUNNELS = 256
-"""Circuits that this node has dialed, and as many that others have, so that a flood cannot close the former."""
+"""The most circuits in each direction. Dialed ones count separately, so that an inbound flood cannot close them."""
 REPORT_SECONDS = 10.0
 
 Send = Callable[["Circuit", int, Buffer], Awaitable[None]]

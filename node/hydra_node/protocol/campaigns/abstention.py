@@ -19,7 +19,7 @@ from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import decode_text
 
 UNCHECKED_PERCENT = 50
-"""The most that strangers' unchecked items earn together, of what the invited contributors leave of the reward."""
+"""The most that strangers' unchecked items earn together, in percent of the reward that invited contributors leave."""
 _ALWAYS_THIN, _NEVER_THIN = 5, 20  # examples
 _OUTNUMBERED = 3  # between those, a class is thin if the usual one has this many times its examples
 _SAMPLE = 1024  # texts

@@ -141,12 +141,12 @@ class Capacity:
 
 
 def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ceilings) -> Capacity:
-    """Give a campaign room for its items.
+    """Choose how many submissions and items a campaign admits.
 
     Args:
         empty: The campaign so far. If its `max_items` is zero, one submission may take up to half of the room.
         wanted: The number of items that the reward pays for.
-        window: The sponsor's choice, if any. Room beyond LEAST_ROOM must fit it, or else PREFERRED_WINDOW.
+        window: The sponsor's window in seconds, if any. Room beyond LEAST_ROOM must fit it, or else PREFERRED_WINDOW.
         ceilings: The deployment's limits, which that further room must fit too.
     """
     memory = min(DEFAULT_MEMORY_BYTES, ceilings.memory)

@@ -21,7 +21,7 @@ class GroupCounts(NamedTuple):
 
 
 class Coverage(NamedTuple):
-    """A group as people see it. `submitted` and `accepted` are None until the campaign is scored."""
+    """A group's item counts, for display. `submitted` and `accepted` are None until the campaign is scored."""
 
     number: int
     group: str

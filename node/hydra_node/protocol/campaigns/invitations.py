@@ -15,14 +15,14 @@ from hydra_node.protocol.campaigns.scores import Standing
 
 @dataclass(frozen=True, slots=True)
 class CampaignInvitation:
-    """A sponsor's word for one contributor.
+    """An invitation with which a sponsor vouches for one contributor.
 
     Attributes:
-        key: Identifies it, for example to revoke it.
-        contributor: The only address that may use it; empty while a link is unused.
-        max_items: The most items of all submissions under it.
+        key: Identifies the invitation, for example to revoke it.
+        contributor: The only address that may use the invitation; empty while a link is unused.
+        max_items: The most items in all submissions under the invitation.
         paid_first: False if a stranger had committed before it was made, and so could not know of it.
-        used_items: The items that were committed under it.
+        used_items: The number of items committed under the invitation.
         link: The secret to give to the contributor. It is known only when a link is made.
     """
 
@@ -35,7 +35,7 @@ class CampaignInvitation:
 
     @property
     def room(self) -> int:
-        """The items that it still admits."""
+        """The number of items that the invitation still admits."""
         return self.max_items - self.used_items
 
 

@@ -17,9 +17,9 @@ from hydra_node.system.schema import Document
 MAX_POLICY_BYTES = 1024 * 1024
 MAX_MODEL_BYTES = 4 * 2**30
 MAX_TOKENS = 256
-"""The part of a text that an encoder reads."""
+"""The most tokens of a text that an encoder reads."""
 FLUENCY_TOKENS = 16
-"""The part that a language model reads forward and backward, from a position that contributors cannot predict."""
+"""The tokens that a language model reads forward and backward, from a position that contributors cannot predict."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""

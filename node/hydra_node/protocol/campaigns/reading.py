@@ -21,7 +21,7 @@ from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.wants import wanted_classes
 
 BYTES_PER_CHARACTER = 3
-"""What UTF-8 needs for Tamil, Amharic, Chinese and nearly every other living script."""
+"""The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
 MIN_NAME_CHARACTERS = 64
 """Room for the name of a category, however short those of the reference set are."""
 _ITEM_OVERHEAD = 128

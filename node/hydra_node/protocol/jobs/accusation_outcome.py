@@ -21,7 +21,7 @@ class AccusationOutcome(StrEnum):
     UPHELD = "slashed a trainer"
     DISMISSED = "was dismissed, and its bond burned"
     CLOSED = "slashed nobody, and kept its bond"
-    """For example because an earlier accusation had convicted the same trainer, or because no round judged it."""
+    """The accusation had no effect, for example because its trainer was already convicted or no round judged it."""
 
 
 def outcome_of(history: EventStore, accused: Accused) -> AccusationOutcome:

@@ -15,13 +15,13 @@ from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 RELAYED_SHARE = 0.3  # of the traffic between homes: hole punching fails for about so many pairs in the IPFS network
 LAN_SPEED = 100e6  # bytes per second
-PARAMETERS_PER_SECOND = 6e6  # that one process exchanges, hashes, stores and updates
+PARAMETERS_PER_SECOND = 6e6  # the rate at which one process exchanges, hashes, stores and updates parameters
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
 REPLAY_SHARE = 1 / 2  # of a window, for the replay of one accusation
 
 _BACKLOG_BYTES = 1 << 30
 _MIN_BACKLOG_STEPS, _MAX_BACKLOG_STEPS = 4, 64
-_ACCUSATIONS = 4  # that a validator is expected to hold, or to judge in one round
+_ACCUSATIONS = 4  # how many accusations a validator is expected to hold, or to judge in one round
 _RECORD_BYTES_PER_TRAINER = 1024  # its part of a step's record, and its vote
 _LARGE_SWARM = 64
 
@@ -182,9 +182,9 @@ def check_ceilings(ceilings: Ceilings, spec: TrainingSpec, input_bytes: int = 0,
     """Raise JobTooLargeError if auditing a job exceeds the ceilings.
 
     Args:
-        ceilings: Those of the deployment.
-        spec: The job.
-        input_bytes: Size of its weights and dataset.
+        ceilings: The deployment's limits on a job's size.
+        spec: The job's spec.
+        input_bytes: The size of the job's weights and dataset.
         working_bytes: The result of `profiler.working_bytes` for its program.
     """
     from hydra_node.compute.engine.profiler import state_bytes  # imports the kernels

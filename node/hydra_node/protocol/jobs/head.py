@@ -15,7 +15,7 @@ from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
 
 LEAD_SEGMENTS = 2
-"""How far trainers work ahead of the head. It bounds what a restart costs them."""
+"""How many segments trainers work ahead of the head. It bounds what a restart costs them."""
 
 
 class Restart(NamedTuple):
@@ -39,8 +39,8 @@ class Head:
     """All moves of a job's committee so far. Trainers are named by their wallets.
 
     Attributes:
-        restarts: One for each launch, in order.
-        certifications: One for each segment, in order.
+        restarts: The restart that began each launch, in order.
+        certifications: The certification of each segment, in order.
         link: The digest of the latest move, which the next one must name.
     """
 

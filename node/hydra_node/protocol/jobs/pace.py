@@ -13,24 +13,24 @@ from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
 
 MIN_SEGMENTS = 10
-"""Of a job with at least as many steps. Trainers work two segments ahead, so at most a fifth of it is uncertified."""
+"""The fewest segments of a job that has enough steps. Trainers work two ahead, so at most a fifth is uncertified."""
 MAX_SEGMENT_STEPS = 1000
 MAX_SEGMENT_BYTES = 256 << 20
-"""Of the results of one segment. Trainers and validators keep a few segments, so this bounds their disks."""
+"""The most bytes of results in one segment. Trainers and validators keep a few segments, so this bounds their disks."""
 MAX_LEAD_SECONDS = 1200
-"""Of uncertified work, after which a trainer waits."""
+"""The most seconds of uncertified work, after which a trainer waits for a certificate."""
 PARALLEL_SEGMENTS = 64
-"""That a voter downloads at once."""
+"""The number of segments that a voter downloads at once."""
 
 
 class Clock(NamedTuple):
-    """The times that all committees on a chain keep.
+    """The intervals and timeouts that all committees on a chain use.
 
     Attributes:
         certify_seconds: The longest time between two certificates, while there are steps to certify.
         min_stall_seconds: The shortest time without a step after which a swarm is restarted.
-        accuse_seconds: From a member's finding until the others see its accusation on chain.
-        link_speed: The bytes per second at which they then fetch its evidence.
+        accuse_seconds: The time from a member finding a false step until the others see its accusation on chain.
+        link_speed: The bytes per second at which members fetch an accusation's evidence.
         delay_seconds: The longest that strangers can hold up a download from an honest peer.
         application_seconds: The time that trainers get to find and check a job before its first roster is drawn.
     """

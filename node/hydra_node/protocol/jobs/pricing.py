@@ -18,9 +18,9 @@ MAX_FEE_PERCENT = 20  # of the reward, as in JobEscrow
 DETERRENCE_OVERHEAD = Fraction(1, 10)
 """The share of the contributions that all members together should have to replay."""
 MAX_STAKE_SECONDS = 4 * 3600
-"""Of one trainer's pay."""
+"""The default stake is at most what a trainer earns in this many seconds."""
 EXPECTED_TRAINERS = 4
-"""Among whom a trainer must expect to share a job's pay, even if the job can start with fewer."""
+"""The number of trainers expected to share a job's pay, even if the job can start with fewer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,10 +28,10 @@ class Market:
     """What a deployment and its validators allow.
 
     Attributes:
-        validators: How many a committee can have.
-        unit: One token.
+        validators: The number of validators that a committee can have.
+        unit: The wei in one token.
         least_fee: The lowest validator fee.
-        usual_stake: What every trainer is expected to have.
+        usual_stake: The stake that every trainer is expected to have, in wei.
         highest_stake: The most that the contracts admit, and for which validators can post an accusation's bond.
     """
 

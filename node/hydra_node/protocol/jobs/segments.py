@@ -83,7 +83,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
     """Check that each contributor and owner has signed what a step says about it. No model is needed.
 
     Args:
-        step: Untrusted.
+        step: The untrusted step to check.
         swarms: The IDs of the launches to which it may belong.
         trainers: The peers that may sign or be assigned samples.
         size: The job's number of trainable parameters.

@@ -65,7 +65,7 @@ class Models:
         )
 
     def unreadable(self, languages: Sequence[str]) -> list[str]:
-        """Return those of a campaign's languages whose texts the encoder cannot compare with those of the first."""
+        """Return the campaign's languages whose texts the encoder cannot compare with texts in the main language."""
         main, *others = languages
         related = MULTILINGUAL_LANGUAGES if self.is_multilingual and main in MULTILINGUAL_LANGUAGES else frozenset()
         return [code for code in others if code not in related]
@@ -82,8 +82,9 @@ def choose(kind: str, encoder: str, language_model: str, languages: Sequence[str
     Args:
         kind: "text", "picture", or anything else for items that no pretrained model reads.
         encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
-        language_model: Likewise. The default accompanies any text encoder.
-        languages: Those of the texts. The default encoder is the multilingual one if it knows more of them.
+        language_model: The sponsor's choice of language model, or "" for the default, which accompanies any text
+            encoder.
+        languages: The texts' languages. The default encoder is the multilingual one if it knows more of them.
     """
     default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
     if MULTILINGUAL_LANGUAGES.intersection(languages) - {ENGLISH}:

@@ -33,7 +33,7 @@ EMBEDDING_NORM = 512
 IMAGE_SIDE = 112
 """Input size of encoders that accept any."""
 LOG_UNIT = 256
-"""Steps per nat of a loss."""
+"""The integer units per nat to which a loss is rounded."""
 BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
 """A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
 BATCH_TOKENS = 256

@@ -161,8 +161,8 @@ class JobEarnings:
                 claim(self._client, tree, self._client.address)
 
 
-FORMATION_SECONDS = 600.0  # that a following trainer waits for a job's other trainers, and for their lots
-STALL_SECONDS = 3600.0  # that it waits once work has begun, when leaving is final
+FORMATION_SECONDS = 600.0  # how long a following trainer waits for a job's other trainers, and for their lots
+STALL_SECONDS = 3600.0  # how long a following trainer waits once work has begun, when leaving is final
 STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
 

@@ -26,10 +26,10 @@ class JobMonitor:
     """Polls the chain for all of a trainer's tasks. During an outage, it keeps the last state.
 
     Attributes:
-        head: The committee's moves.
+        head: The committee's certificates and restarts so far.
         enrollment: Everyone who joined.
         active: The wallets of the trainers that may work, by peer.
-        admitted: The peers among them that the current launch takes in.
+        admitted: The active peers that the current launch admits.
         validators: The peers of the committee.
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """

@@ -43,7 +43,7 @@ from hydra_node.system.allocator import release_freed_memory
 
 MAX_RETRY_SECONDS = 3600.0
 PAUSE_POLL_SECONDS = 0.25
-MAX_UNATTENDED_DAYS = 14  # for which a job that a trainer chose by itself may hold its stake
+MAX_UNATTENDED_DAYS = 14  # the longest that a job which a trainer chose by itself may hold its stake
 PREFETCH_BYTES = 10**9  # during one wait, since anybody can open jobs that nobody will accept
 _LINK_BYTES = 1 << 20
 
@@ -54,9 +54,9 @@ class ChosenJob(NamedTuple):
     """A job for a `Trainer`.
 
     Attributes:
-        job: Its spec and terms.
+        job: The job's spec and terms.
         samples_per_s: This machine's speed, within its CPU limit.
-        sandbox: The one that has reproduced the job's first gradient. The trainer must close it.
+        sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
         fault: If not empty, why the job is dropped. This wallet has joined it earlier, and must leave and claim.
     """
 

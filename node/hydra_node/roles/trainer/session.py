@@ -40,8 +40,8 @@ from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.terminal import pluralize
 
 LEAVE_SECONDS = 20.0  # to leave the swarm, in addition to the time needed to finish the current step
-HANDOVER_SECONDS = 60.0  # that the swarm's last member waits for a certificate, in addition to the transfer
-OMITTED_FRACTION = 0.1  # of its credited samples that a swarm may leave out, beyond one segment
+HANDOVER_SECONDS = 60.0  # how long the swarm's last member waits for a certificate, in addition to the transfer
+OMITTED_FRACTION = 0.1  # the share of a trainer's credited samples that a swarm may omit, beyond one segment
 PAUSE_SECONDS = 300.0  # after which a trainer that was left out tries again; it doubles each time
 
 _log = logging.getLogger(__name__)
@@ -69,14 +69,14 @@ class _Participation:
     """A trainer's time in the swarm of one launch.
 
     Attributes:
-        head: The head when it began.
+        head: The job's head when this trainer entered the swarm.
         steps: The number of steps that the journal reaches.
         is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
         has_successors: Whether the swarm went on without this trainer. It is set when `swarm` is released.
         checkpoint: The state at the head with its place in the log, until the swarm takes it over.
         state_digest: The digest of the workload's state, if that is the launch's first.
         records: The digest of each uncertified step.
-        committed_at: The monotonic time of each.
+        committed_at: The monotonic time at which each uncertified step was committed.
     """
 
     head: Head
@@ -96,7 +96,7 @@ class TrainingSession:
 
     Attributes:
         credited: This trainer's samples in the steps so far, certified or not.
-        gave_up: Set this to end the training.
+        gave_up: Why the trainer has stopped, if it has. Setting it ends the training.
     """
 
     def __init__(self, host: Host, monitor: JobMonitor, chosen: ChosenJob, options: TrainerOptions) -> None:

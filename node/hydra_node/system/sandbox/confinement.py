@@ -46,13 +46,13 @@ _WITHHELD = re.compile(r"PASSWORD|SECRET|TOKEN(?!IZERS)|KEY|_URL|CACHE_(DIR|PATH
 
 
 class Reach(StrEnum):
-    """What a sandbox computes on."""
+    """The computing resources that a sandbox may access."""
 
     CPU = auto()
     OPENCL = auto()
-    """It may also use the GPU's device files, and start processes, which are confined like itself."""
+    """The sandbox may also use the GPU's device files, and start processes, which are confined like itself."""
     CLUSTER = auto()
-    """It is not confined: whoever can reach a Ray cluster can run any program on it."""
+    """The sandbox is not confined: whoever can reach a Ray cluster can run any program on it."""
 
     @classmethod
     def of(cls, device: str) -> "Reach":
@@ -61,15 +61,15 @@ class Reach(StrEnum):
 
 
 class Grant(NamedTuple):
-    """All that a child has besides its pipe, the installed code and a scratch folder.
+    """A sandbox's permissions, beyond its pipe, the installed code and a scratch folder.
 
     A child is used again only for an equal grant, because an input may have taken it over. Each job has its own
     `serve`, so no child passes from one job to another.
 
     Attributes:
-        reach: What it computes on.
-        folder: A folder that it may read and write. It is created if it is missing.
-        serve: Answers its `parent.ask`, in a thread of the parent. It may raise HydraError.
+        reach: The computing resources that the sandbox may access.
+        folder: A folder that the sandbox may read and write. It is created if it is missing.
+        serve: Answers the sandbox's `parent.ask`, in a thread of the parent. It may raise HydraError.
         kernels: Compiles Numba functions in the parent and returns them. The child gets a copy of their cache.
     """
 
@@ -122,8 +122,8 @@ def launch(grant: Grant, scratch: Path, modules: Sequence[str]) -> tuple[list[st
 
     Args:
         grant: What the child may reach.
-        scratch: Its folder for temporary files and caches.
-        modules: What it imports first. It can read their packages, wherever those are.
+        scratch: The child's folder for temporary files and caches.
+        modules: The modules that the child imports first. It can read their packages, wherever those are.
     """
     is_confined = _is_linux() and grant.reach is not Reach.CLUSTER
     call_filter = grant.reach.value if is_confined and seccomp.is_available() else "none"

@@ -37,7 +37,7 @@ from hydra_node.system.sandbox.scratch import Scratch
 POLL_SECONDS = 0.05
 STUCK_SECONDS = 1800.0  # without any use of the CPU
 MAX_REPLY_BYTES = 256 << 20  # apart from arrays, which are bounded by the limit on memory
-MAX_OUTPUT_LINES = 10_000  # that are logged for one child
+MAX_OUTPUT_LINES = 10_000  # the most lines of one child's output that are logged
 MAX_LINE_BYTES = 2000
 MAX_IDLE_CHILDREN = 8
 MAX_IDLE_BYTES = 1 << 30  # of all idle children together
@@ -91,7 +91,7 @@ class SandboxProcess:
     """One running sandbox process, for blocking code. Create it with `start`, and end it with `kill`.
 
     Attributes:
-        cpu_time: What it had used by the end of its last call.
+        cpu_time: The CPU time that the process had used by the end of its last call.
         threads: One watches the limits of a call, and one answers the child's queries. A caller that must stay
             responsive makes the call in the third.
     """
@@ -138,7 +138,7 @@ class SandboxProcess:
         return child
 
     def memory(self) -> int:
-        """Return its resident bytes."""
+        """Return the resident memory of the process, in bytes."""
         try:
             return psutil.Process(self.process.pid).memory_info().rss
         except (psutil.NoSuchProcess, psutil.AccessDenied):  # the latter while it exits

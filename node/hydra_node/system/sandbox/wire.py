@@ -61,7 +61,7 @@ class Raised(msgspec.Struct, tag=True):
 
 
 class Crashed(msgspec.Struct, tag=True):
-    """Any other exception. It says nothing about the input, since the machine may have caused it."""
+    """An exception other than a HydraError. It says nothing about the input, since the machine may have caused it."""
 
     name: str
     traceback: str

@@ -21,9 +21,9 @@ def fit_encoder(schema: ItemSchema, models: Models, reference: Sequence[Item], s
     """Return the encoder of one campaign.
 
     Args:
-        schema: The form of its items.
-        models: Its pretrained models, which must suit the schema's modality.
-        reference: Its well-formed reference set, from which the scale of columns and pixels is learned.
+        schema: The format of the campaign's items.
+        models: The campaign's pretrained models, which must suit the schema's modality.
+        reference: The well-formed reference set, from which the scale of columns and pixels is learned.
         seed: Selects the part of long texts that the language model reads.
     """
     if schema.modality == "text":

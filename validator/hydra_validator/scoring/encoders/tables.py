@@ -17,7 +17,7 @@ from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cel
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
 _INDICATOR = 28  # another category is then as far away as another value of a typical number
-_MAX_CATEGORIES = 63  # of a column that get a feature of their own
+_MAX_CATEGORIES = 63  # the most categories per column that get a feature of their own
 _ABSURD = 50  # spans
 _NOVEL_CELLS = 3  # new names that a row may have even if they are most of it
 _SIGNATURE = 251
@@ -29,7 +29,7 @@ class TableEncoder:
     """Encodes the rows of one campaign.
 
     Attributes:
-        schema: Their form.
+        schema: The format of the campaign's rows.
         center: The mean (p,) of each number in the reference, which also fills gaps.
         span: The deviation (p,) that becomes `LIMIT`. It is the geometric mean of the column's range and five standard
             deviations: the range alone lets one extreme value flatten all others, and the deviation alone lets a rare

@@ -44,7 +44,7 @@ class TextEncoder:
     """Encodes the texts of one campaign.
 
     Attributes:
-        schema: Their form.
+        schema: The format of the campaign's texts.
         models: The campaign's pretrained models.
         seed: Selects the words of a long text that the language model reads.
         counted: The reference items whose words `pairs` counts.

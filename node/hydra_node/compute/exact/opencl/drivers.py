@@ -25,10 +25,10 @@ class Device:
 
     Attributes:
         handle: pyopencl's object.
-        description: Its model, driver and memory, for a bug report.
+        description: The device's model, driver and memory, for a bug report.
         missing: The parts of IEEE 754 that it does not offer. If there are any, it cannot give the right bits.
-        memory_bytes: Its global memory.
-        buffer_bytes: The size of its largest buffer.
+        memory_bytes: The size of the device's global memory.
+        buffer_bytes: The size of the largest buffer that the device can allocate.
         local_bytes: The local memory of a work group.
         group_items: The most items in a work group.
         parameters: The most parameters of a kernel.

@@ -64,8 +64,8 @@ class KernelLaunch(NamedTuple):
 
     Attributes:
         kernel: A chain, or the name of a kernel in `kernels.cl`.
-        at: Where its arguments start in the table.
-        buffers: Its remaining parameters.
+        at: The index at which the kernel's arguments start in the table.
+        buffers: The buffers that are the kernel's remaining parameters.
         items: The work items that it needs. It tolerates more, so that they can be rounded up to whole groups.
     """
 

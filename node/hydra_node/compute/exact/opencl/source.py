@@ -15,7 +15,7 @@ from hydra_node.compute.exact.weights import SCALE_BLOCK
 
 BUILD_OPTIONS = "-cl-fp32-correctly-rounded-divide-sqrt -w"
 MICRO = 4
-"""An item of a product computes the square of this many results."""
+"""The side of the square of results that one work item of a matrix product computes."""
 RANGE = OPCODES[Operator.RANGE, DType.INT]
 
 _F, _I = DType.FLOAT, DType.INT
