@@ -124,11 +124,9 @@ def score(
 
 @app.command()
 def verify(
-    context: typer.Context,
     *,
     job: Annotated[int, typer.Argument(min=1, help="Campaign or job ID.")],
     appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
-    force: Annotated[bool, typer.Option("--force", help="With --appeal: appeal without checking first.")] = False,
     options: Annotated[ValidatorOptions, FlagsOf(ValidatorOptions, only=["device"])],
     signer: SignerOptions,
     swarm: SwarmOptions,
@@ -138,16 +136,9 @@ def verify(
 
     Example: hydra-validator verify 2
     """
-    if force and not appeal:
-        raise typer.BadParameter("--force requires --appeal")
-    if force:
-        reject_conflicts(context, "--force", "device")
     client = open_client(output, signer, swarm)
     if appeal:
         latest = client.session.signer.settlements.round(job).number  # the password is asked before the long check
-        if force:
-            appeal_round(client.session, job, latest)
-            return
     checked = api.verify(client, job, device=options.device)
     if appeal and checked.warrants_appeal:
         appeal_round(client.session, job, checked.round or latest)

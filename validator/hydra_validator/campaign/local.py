@@ -51,7 +51,6 @@ class LocalCampaign:
     reference: Sequence[Item]
     models: Models = NO_MODELS
     wants: Sequence[WantedGroup] = ()
-    max_items_each: int | None = None
     languages: Sequence[str] = ()
 
     @classmethod
@@ -68,7 +67,7 @@ class LocalCampaign:
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
             known = await asyncio.to_thread(_files_from_hub, policy, report)
             models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
-        return cls(policy.item_schema, reference, models, policy.wants, policy.max_items_each, policy.languages)
+        return cls(policy.item_schema, reference, models, policy.wants, policy.languages)
 
     def read(self, path: Path, options: ReadOptions, report: Report) -> LocalLot:
         """Read a contributor's file or folder. Raises InvalidDataError."""
@@ -120,7 +119,7 @@ class LocalCampaign:
             ]
             # These come first, or they would be rejected as copies.
             lots.insert(0, RevealedSubmission(0, "wrong_labels_accepted", tuple(wrong)))
-        rest = replace(self, reference=shuffled[len(held_out) :], max_items_each=None)
+        rest = replace(self, reference=shuffled[len(held_out) :])
         for entry in rest._score(lots).submissions:
             facts[entry.contributor] = round(float(np.mean(entry.accepted)), 3)
         if facts["honest_accepted"] < MIN_HONEST_ACCEPTED or facts.get("wrong_labels_accepted", 0) > MAX_WRONG_ACCEPTED:
@@ -128,7 +127,7 @@ class LocalCampaign:
         return facts | {"advice": "large enough"}
 
     def _score(self, submissions: Sequence[RevealedSubmission]) -> CampaignScore:
-        rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "max_items_each": self.max_items_each}
+        rules: dict[str, Any] = {"models": self.models, "wants": self.wants}
         with using():
             return score_campaign(self.reference, submissions, self.schema, seed=0, languages=self.languages, **rules)
 

@@ -255,5 +255,4 @@ def _score(
             models=models,
             wants=policy.wants,
             languages=policy.languages,
-            max_items_each=policy.max_items_each,
         )

@@ -22,12 +22,11 @@ EXACT_DUPLICATE = "exact-duplicate"
 NEAR_DUPLICATE = "near-duplicate"
 POOR_SUBMISSION = "poor-submission"
 TOO_FEW = "too-few-items"
-OVER_LIMIT = "over-the-limit"
 REASONS = (
     *("", "unchecked"),
     *(rows.WRONG_SHAPE, rows.NOT_FINITE, rows.LABEL_OUT_OF_RANGE, rows.NOT_TEXT, rows.NOT_CANONICAL),
     *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
-    *(POOR_SUBMISSION, TOO_FEW, OVER_LIMIT),
+    *(POOR_SUBMISSION, TOO_FEW),
 )
 
 

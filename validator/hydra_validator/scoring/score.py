@@ -23,7 +23,6 @@ from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.pay import Claim
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows, find_faults
-from hydra_validator.scoring.rule import OVER_LIMIT
 
 if TYPE_CHECKING:
     from hydra_validator.scoring.scorer import Scorer
@@ -110,7 +109,6 @@ def score_campaign(
     models: Models = NO_MODELS,
     wants: Sequence[WantedGroup] = (),
     languages: Sequence[str] = (),
-    max_items_each: int | None = None,
 ) -> CampaignScore:
     """Score a campaign. Bad submissions get reasons, not exceptions.
 
@@ -122,7 +120,6 @@ def score_campaign(
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
         languages: The ISO 639 codes of the languages that it accepts besides those of the reference.
-        max_items_each: The most accepted items per account.
 
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
@@ -148,7 +145,7 @@ def score_campaign(
     row_of = {item: place for place, item in enumerate(sound)}
 
     # Judge the submissions in order, since a copy belongs to the first, and apply the sponsor's policy.
-    tally = Tally(schema, wants, max_items_each)
+    tally = Tally(schema, wants)
     scores = []
     for entry in submissions:
         if entry.fault or not entry.items:
@@ -206,42 +203,30 @@ def _unscored(entry: RevealedSubmission) -> SubmissionScore:
 
 
 class Tally:
-    """Applies a policy's limit and extra pay to scored submissions in commit order, and counts them by group."""
+    """Applies a policy's extra pay to scored submissions, and counts them by group."""
 
-    def __init__(self, schema: ItemSchema, wants: Sequence[WantedGroup], max_items_each: int | None) -> None:
+    def __init__(self, schema: ItemSchema, wants: Sequence[WantedGroup]) -> None:
         self._schema = schema
         self._wants = wants
-        self._limit = max_items_each
         self._extra_percent = {number: want.extra_percent for number, want in enumerate(wants, schema.classes)}
-        self._by_account: Counter[str] = Counter()
         self._submitted: Counter[int] = Counter()
         self._accepted: Counter[int] = Counter()
 
     def add(self, score: SubmissionScore, items: Sequence[Item]) -> SubmissionScore:
-        """Count a submission's `items`, and return its `score` with the limit and the extra pay applied."""
-        buckets = list(score.buckets)
-        reasons = list(score.reasons)
-        account = score.contributor.lower()
+        """Count a submission's `items`, and return its `score` with the extra pay applied."""
         hundredths = 0
         for place, groups in enumerate(find_groups(self._schema, self._wants, items)):
             self._submitted.update(groups)
-            if not buckets[place]:
+            if not score.buckets[place]:
                 continue
-            if self._by_account[account] == self._limit:
-                buckets[place] = 0
-                reasons[place] = OVER_LIMIT
-                continue
-            self._by_account[account] += 1
             self._accepted.update(groups)
             # Extras do not add up, which would reward inventing a row that is in every group.
-            hundredths += buckets[place] * max(self._extra_percent.get(number, 0) for number in groups)
+            hundredths += score.buckets[place] * max(self._extra_percent.get(number, 0) for number in groups)
         if score.standing is Standing.STRANGER:
             hundredths = 0  # it costs nothing to claim that an item is in a group
-        unchecked = tuple(place for place in score.unchecked if buckets[place])
+        unchecked = tuple(place for place in score.unchecked if score.buckets[place])
         # Rounding each item instead would turn +2% of a typical bucket into nothing.
-        return replace(
-            score, buckets=tuple(buckets), reasons=tuple(reasons), extra=hundredths // 100, unchecked=unchecked
-        )
+        return replace(score, extra=hundredths // 100, unchecked=unchecked)
 
     def groups(self, reference: Sequence[Item]) -> tuple[GroupCounts, ...]:
         """Return the counts of every wanted group, and of every class."""

@@ -64,8 +64,6 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     licenses: Annotated[tuple[str, ...], Meta(min_length=1, max_length=64)]  # accepted data licenses
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]
-    # Maximum accepted items per contributor across submissions; none: unlimited.
-    max_items_each: Annotated[int, Meta(ge=1)] | None = None
     # What an ordinary item earns, as long as the reward lasts.
     price_wei: Annotated[int, Meta(gt=0)]
     wants: Annotated[tuple[WantedGroup, ...], Meta(max_length=MAX_WANTS)] = ()  # groups to count and to pay more for

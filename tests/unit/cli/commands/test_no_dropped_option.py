@@ -69,7 +69,6 @@ def test_a_second_value_is_refused(path: tuple[str, ...], command: Any) -> None:
         (node, "dataset create texts.json --skip-unlabeled", "--skip-unlabeled has no effect"),
         (node, "dataset create photo.png --encoding=cp1252", "--encoding has no effect"),
         (validator, "score --reference=table.csv --items", "no effect without a submission"),
-        (validator, "verify 1 --appeal --force --device=auto", "cannot be used with --force"),
     ],
 )
 def test_an_option_without_effect_is_refused(app: Any, arguments: str, reason: str, monkeypatch: Any) -> None:

@@ -16,13 +16,13 @@ from tests.support.validator.digits_campaign import SCHEMA, cast
 CAMPAIGN = cast(1)
 POLICY = CampaignPolicy(
     title="digits", item_schema=SCHEMA, reference="bafy", licenses=("CC0-1.0",), consent="I agree.", max_items=500,
-    price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], SCHEMA), max_items_each=100,
+    price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], SCHEMA),
 )  # fmt: skip
 HONEST = CAMPAIGN.submissions[:2]
 
 
-def scored(**wishes: object) -> CampaignScore:
-    return score_campaign(CAMPAIGN.reference, HONEST, SCHEMA, seed=1, **wishes)  # type: ignore[arg-type]
+def scored() -> CampaignScore:
+    return score_campaign(CAMPAIGN.reference, HONEST, SCHEMA, seed=1)
 
 
 def test_the_policy_survives_the_store() -> None:
@@ -30,7 +30,7 @@ def test_the_policy_survives_the_store() -> None:
 
 
 def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
-    tally, entries = Tally(SCHEMA, POLICY.wants, None), []
+    tally, entries = Tally(SCHEMA, POLICY.wants), []
     for label in (4, 7, 3):
         verdicts = SubmissionScore(
             label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[-1],), "", standing=Standing.INVITED
@@ -47,14 +47,6 @@ def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
     document["submissions"][0]["extra"] = 10**6
     with pytest.raises(InvalidScoresError, match="extra score"):
         report.verify(document, tree.root, tree.total)
-
-
-def test_one_contributor_is_paid_for_no_more_than_the_limit() -> None:
-    both = [replaced.contributor for replaced in HONEST]
-    assert len(set(both)) == 2
-    score = scored(max_items_each=POLICY.max_items_each)
-    assert [sum(entry.accepted) for entry in score.submissions] == [100, 100]
-    assert "over-the-limit" in score.submissions[0].reasons
 
 
 def test_nobody_is_paid_above_the_price() -> None:
