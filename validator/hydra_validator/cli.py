@@ -7,20 +7,13 @@ from typing import Annotated
 import typer
 
 from hydra_node.cli.console import entry
-from hydra_node.cli.console.client_options import (
-    SignerOptions,
-    SwarmOptions,
-    WorkerNodeOptions,
-    open_client,
-)
 from hydra_node.cli.console.data_options import FORMATS
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import (
-    reject_conflicts,
-    reject_without,
-)
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.groups import WITH_ANNOUNCE
+from hydra_node.cli.console.options import reject_conflicts, reject_without
+from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.scoring import show_coverage
+from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.scores import Standing
@@ -50,12 +43,12 @@ def top(*, version: entry.VersionOption = False) -> None:
 
 
 @app.command()
-def run(options: ValidatorOptions, node: WorkerNodeOptions, output: InteractiveOutput) -> None:
+def run(options: ValidatorOptions, client: Annotated[Client, WITH_ANNOUNCE]) -> None:
     """Score campaigns, audit training jobs and appeal false results until stopped. Safe to restart at any time.
 
     Example: hydra-validator run --wallet me --stake 400
     """
-    api.run(open_client(output, node), **vars(options)).wait()
+    api.run(client, **vars(options)).wait()
 
 
 @app.command()
@@ -69,8 +62,7 @@ def score(
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=("scale", "skip_unlabeled", "personal_data"))],
-    signer: SignerOptions,
-    swarm: SwarmOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Score local files as a campaign would, without paying a bond. Without submissions, assess the reference itself.
@@ -85,7 +77,7 @@ def score(
 
     options = replace(columns, drop=())  # --drop applies to the reference only
     standing = Standing.INVITED if invited else Standing.STRANGER
-    session = open_client(output, signer, swarm).session
+    session = client.session
     if reference and not campaign:
         source = names.resolve(session, reference)
         with datasets.scan(session, source, columns, publishes=False) as table:
@@ -128,15 +120,12 @@ def verify(
     job: Annotated[int, typer.Argument(min=1, help="Campaign or job ID.")],
     appeal: Annotated[bool, typer.Option("--appeal", help="Appeal a wrong result, paying from --wallet.")] = False,
     options: Annotated[ValidatorOptions, FlagsOf(ValidatorOptions, only=["device"])],
-    signer: SignerOptions,
-    swarm: SwarmOptions,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Recompute a job's latest result, and exit with status 1 unless it holds. Requires no stake or wallet.
 
     Example: hydra-validator verify 2
     """
-    client = open_client(output, signer, swarm)
     if appeal:
         latest = client.session.signer.settlements.round(job).number  # the password is asked before the long check
     checked = api.verify(client, job, device=options.device)

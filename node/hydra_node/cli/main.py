@@ -7,10 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import typer
-from typer.core import TyperGroup
 
 from hydra_node.cli.console import entry
-from hydra_node.cli.console.groups import Commands
+from hydra_node.cli.console.groups import Commands, Group
 from hydra_node.cli.console.help import first_sentence
 from hydra_node.system.allocator import without_garbage_collection
 
@@ -117,7 +116,7 @@ def _summary(full_name: str) -> str:
     return first_sentence(ast.get_docstring(functions[function]) or "")
 
 
-class _LazyGroup(TyperGroup):
+class _LazyGroup(Group):
     """The commands whose full names begin with `prefix`."""
 
     def __init__(self, prefix: str = "", **settings: Any) -> None:

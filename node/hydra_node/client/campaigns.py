@@ -12,8 +12,10 @@ from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.campaign_status import CampaignStatus, campaign_status
 from hydra_node.roles.sponsor.campaigns import follow, inviting
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
+from hydra_node.system.spelling import api_class
 
 
+@api_class
 class Campaign(Escrowed[Dataset]):
     """A call for data. Get one from `Client.create_campaign` or `Client.campaign`. `wait` returns the reviewed data."""
 

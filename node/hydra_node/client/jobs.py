@@ -13,11 +13,13 @@ from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.follow import resume
 from hydra_node.system import extras
+from hydra_node.system.spelling import api_class
 
 if TYPE_CHECKING:
     from torch import nn
 
 
+@api_class
 class Job(Escrowed["Job"]):
     """A training job. Get one from `Client.create_job` or `Client.job`. `wait` returns the job once it is settled."""
 

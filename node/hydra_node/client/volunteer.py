@@ -23,6 +23,7 @@ from hydra_node.session.registry import processes
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
 from hydra_node.system.options import options_of, require_type
+from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import shell_command
 
 MAX_PAUSE_HOURS = 24 * 365
@@ -52,6 +53,7 @@ class VolunteerStatus:
     log: Path
 
 
+@api_class
 class Volunteer:
     """The daemon, which runs a wallet's node in the background and can train. Get it from `Client.volunteer`.
 
@@ -189,7 +191,7 @@ class Volunteer:
         texts = {name: None if value in (None, "") else str(value) for name, value in changes.items()}
         for name, text in texts.items():
             if text:
-                config.parse_limit(name, text)
+                config.parse_setting(name, text)
 
         session = self._session
         if texts:

@@ -66,7 +66,7 @@ class Service:
         while True:
             with contextlib.ExitStack() as running:
                 try:
-                    self._start(password, running).wait()
+                    self._start(password, running).result()
                 except CancelledError:  # by a request to stop the node
                     return
                 except DirectoryBusyError as error:  # the owner runs another trainer, whose report must stay
@@ -156,7 +156,7 @@ def main() -> None:
             else:
                 password = arguments.password_file and read_password(arguments.password_file)
                 session = _open_session(Config.load(home=home), _log_event, password)
-                background.serve(session, arguments.mode).wait()
+                background.serve(session, arguments.mode).result()
     except HydraError as error:
         _log.error("%s", error)
         sys.exit(str(error))  # the command that waits for the start quotes this

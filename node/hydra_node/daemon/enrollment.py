@@ -1,8 +1,8 @@
 """What the owner has allowed the daemon to do, saved because a start at login has no options or variables."""
 
-from dataclasses import fields, replace
+from dataclasses import replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Self
 
 import msgspec
 
@@ -73,7 +73,5 @@ def lasting_password_file(config: Config) -> Path | None:
 def unsaved_settings(session: Session) -> dict[str, str]:
     """Return the variables for those of a session's settings that differ from the file. The rest should follow it."""
     config = replace(session.config, password_file=lasting_password_file(session.config))
-    names = {each.name for each in fields(Config)}
-    saved: dict[str, Any] = {name: text for name, text in settings.saved(config.home).items() if text and name in names}
-    from_file = Config(home=config.home, **saved).environment()
+    from_file = Config.from_settings(settings.saved(config.home), home=config.home).environment()
     return {name: value for name, value in config.environment().items() if value != from_file[name]}

@@ -22,7 +22,7 @@ class LimitSource:
     def read(self) -> Limits:
         """Return the limits that hold now. Raises InvalidConfigError."""
         texts = config.current(self.home)
-        settings = {name: config.parse_limit(name, texts[name]) for name in options_of(Limits) if texts.get(name)}
+        settings = {name: config.parse_setting(name, texts[name]) for name in options_of(Limits) if texts.get(name)}
         arguments = {name: value for name, value in self.arguments.items() if value is not None}
         return replace(self.defaults, **(settings | arguments))
 

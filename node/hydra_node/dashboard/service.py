@@ -21,11 +21,13 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.system import terminal
+from hydra_node.system.spelling import api_function
 
 WEB = "127.0.0.1:8470"
 MIN_PASSWORD_LENGTH = 12
 
 
+@api_function
 def run_dashboard(
     client: Client, *, web: str = WEB, password_file: Path | None = None, keystores: Sequence[Path] = ()
 ) -> Operation[None]:

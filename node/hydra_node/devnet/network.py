@@ -18,6 +18,7 @@ from hydra_node.devnet import chains, network_file, services, workers
 from hydra_node.errors import HydraError
 from hydra_node.system import extras, supervisor
 from hydra_node.system.filesystem import private_directory, write_private
+from hydra_node.system.spelling import api_class
 
 DEFAULT_PORT = 8545
 _CHAIN_RECORD = "chain.json"
@@ -70,6 +71,7 @@ class _Settings(msgspec.Struct, frozen=True):
             yield extras.Extra.DEVNET
 
 
+@api_class
 @dataclass(frozen=True, slots=True)
 class Devnet:
     """A local chain with the contracts, a bootstrap peer and, if wanted, a validator and trainers.

@@ -12,12 +12,14 @@ from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.server import is_loopback
 from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.session.node import Node
+from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import pluralize
 
 DEFAULT_CAP = "1000"  # tokens, which covers any job with the default reward
 MAX_AT_ONCE = 256
 
 
+@api_class
 class GatewayDevices:
     """Invites devices to the gateway of a `client`'s wallet. A running gateway applies changes from its next step."""
 

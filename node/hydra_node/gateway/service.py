@@ -35,6 +35,7 @@ from hydra_node.session.node import Node
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
+from hydra_node.system.spelling import api_function
 
 MIN_PAYOUT = "0.001"
 
@@ -88,6 +89,7 @@ class GatewayOptions(Options):
                 raise InvalidOptionError(f"{flag} has no effect without --stake", remedy="remove it, or add --stake")
 
 
+@api_function
 def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     """Start a gateway in the background, through which browsers give data and compute until it is canceled.
 

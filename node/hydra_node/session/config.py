@@ -3,105 +3,77 @@
 import os
 import tomllib
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Self
+from typing import Annotated, Any, Literal, Self
 
 import platformdirs
 import tomlkit
+from msgspec import Meta
 
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.limits import Limits
 from hydra_node.system import filesystem, terminal
-from hydra_node.system.logs import LEVELS
-from hydra_node.system.options import options_of
+from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options, options_of
 
 STANDARD_INPUT = Path("-")
 MAX_FILE_BYTES = 64 * 1024
-SETTINGS = {
-    "wallet": "wallet name",
-    "password_file": "file with the wallet password",
-    "keystore": "wallet keystore directory",
-    "rpc": "JSON-RPC endpoint URL, or a comma-separated list",
-    "drand": "URLs of drand relays, each up to the chain hash",
-    "deployment": "file with the contract addresses",
-    "bootstrap": "space-separated multiaddrs of bootstrap peers",
-    "listen": "HOST:PORT to listen on for peers; port 0 picks a free port",
-    "data_dir": "directory for the node's blocks and state",
-    **{name: option.help for name, option in options_of(Limits).items()},
-    "ipfs_api": "multiaddr of a Kubo daemon's RPC API to bridge to",
-    "max_fee": 'maximum fee of one transaction; by default "0.02 ETH"',
-    "moderation": "folder of the model that checks a campaign's texts for hate speech, or none",
-    "web": "HOST:PORT of the dashboard",
-    "log": "log level: debug, info, warning or error",
-}
-PATH_SETTINGS = ("password_file", "keystore", "deployment", "data_dir")
 
 
 class InvalidConfigError(HydraError):
     """Invalid configuration file or setting value."""
 
 
-def check_log_level(value: str) -> str:
-    """Return `value` if it names a log level. Raises InvalidConfigError."""
-    if value not in LEVELS:
-        raise InvalidConfigError(f"invalid log level {value[:80]!r}", expected=f"one of {', '.join(LEVELS)}")
-    return value
-
-
 @dataclass(frozen=True, kw_only=True)
-class Config:
+class Config(Options):
     """Where a client finds its wallet, its chain and its peers.
 
     `Config.load()` gives what the command line would use. `Config(home=...)` uses only its arguments. Without `rpc`,
     `deployment` and `bootstrap`, either one refers to the devnet in `home`. Paths may be given as strings.
-
-    Attributes:
-        home: The directory for keys and state. Clients that use one wallet must share it.
-        wallet: The wallet's name. Default: the only one in the keystore, or else "me".
-        password_file: A file with the wallet's password.
-        keystore: The directory of the wallets. Default: `home/keystore`.
-        rpc: The chain's JSON-RPC URL, or several separated by commas.
-        drand: URLs of drand relays. Default: the public ones.
-        deployment: The file with the contracts' addresses.
-        bootstrap: Multiaddrs of bootstrap peers.
-        listen: HOST:PORT for peers. Default: loopback if all peers are local.
-        announce: A public IP address to publish on chain for good, which needs stake and a port in `listen`.
-        data_dir: The directory for the node's blocks and state. Default: `home/nodes/WALLET`. A network that was
-            joined by a link uses a subdirectory of its own.
-        upload_limit: The most that the node sends, in MB/s.
-        ipfs_api: The multiaddr of a Kubo daemon's RPC API to bridge to.
-        max_fee: The most that one transaction may cost. Default: "0.02 ETH". Votes and reveals may cost ten times that.
-        moderation: A folder with a copy of the model that checks a campaign's texts for hate speech, or "none" to do
-            without that check. Default: the model is downloaded.
     """
 
-    home: Path
-    wallet: str = ""
+    home: Annotated[Path, NO_FLAG]
+    """Directory for keys and state. Clients that use one wallet must share it."""
+    wallet: Annotated[str, Flag("--wallet -w")] = ""
+    """Name of the wallet. Default: the only one, or else "me"."""
     password_file: Path | None = None
+    """File with the wallet's password."""
     keystore: Path | None = None
+    """Directory of the wallets. Default: "keystore" in Hydra's home."""
     rpc: str = field(default="", repr=False)  # it may contain an API key
-    drand: Sequence[str] = ()
+    """JSON-RPC URL of the chain, or several separated by commas. Default: the devnet's."""
+    drand: Annotated[Sequence[str], NO_FLAG] = ()
+    """URLs of drand relays, each up to the chain hash. Default: the public ones."""
     deployment: Path | None = None
+    """File with the contracts' addresses. Default: the devnet's."""
     bootstrap: Sequence[str] = ()
+    """Multiaddrs of bootstrap peers, separated by spaces."""
     listen: str = ""
-    announce: str = ""
+    """HOST:PORT for peers; port 0 picks a free one. Default: loopback if all peers are local."""
+    announce: Annotated[str, COMMON] = ""
+    """Public IP address to publish on chain for good. It needs stake, and a port in `listen`."""
     data_dir: Path | None = None
-    upload_limit: float | None = None
+    """Directory for the node's blocks and state. Default: "nodes/WALLET" in Hydra's home.
+
+    A network that was joined by a link uses a subdirectory of its own.
+    """
+    upload_limit: Annotated[float | None, Meta(gt=0)] = None
+    """Maximum upload rate in MB/s."""
     ipfs_api: str = ""
-    max_fee: str = ""
-    moderation: str = ""
+    """Multiaddr of a Kubo daemon's RPC API to bridge to."""
+    max_fee: Annotated[str, NO_FLAG] = ""
+    """Maximum fee of one transaction. Votes and reveals may cost ten times that. Default: "0.02 ETH"."""
+    moderation: Annotated[str, NO_FLAG] = ""
+    """Folder of the model that checks a campaign's texts for hate speech, or "none". Default: it is downloaded."""
 
     def __post_init__(self) -> None:
-        for name in ("home", *PATH_SETTINGS):
-            path = getattr(self, name)
-            if path and Path(path) != STANDARD_INPUT:  # a notebook may change its directory while the client lives
-                object.__setattr__(self, name, Path(path).expanduser().absolute())
-        for name in ("drand", "bootstrap"):
-            if isinstance(getattr(self, name), str):
-                object.__setattr__(self, name, tuple(getattr(self, name).replace(",", " ").split()))
-        if self.upload_limit is not None:
-            object.__setattr__(self, "upload_limit", parse_limit("upload_limit", str(self.upload_limit)))
+        super().__post_init__()
+        for name, value in vars(self).items():
+            if isinstance(value, Path) and value != STANDARD_INPUT:
+                # A notebook may change its directory while the client lives.
+                object.__setattr__(self, name, value.expanduser().absolute())
+            elif isinstance(value, tuple):  # a setting holds all items in one text
+                object.__setattr__(self, name, tuple(" ".join(value).replace(",", " ").split()))
 
     @classmethod
     def load(cls, **given: Any) -> Self:
@@ -115,8 +87,13 @@ class Config:
         Raises:
             InvalidConfigError: The file or a setting is invalid.
         """
-        names = {each.name for each in fields(cls)}
-        found = {name: value for name, value in current(given.get("home")).items() if value and name in names}
+        return cls.from_settings(current(given.get("home")), **given)
+
+    @classmethod
+    def from_settings(cls, texts: Mapping[str, str], **given: Any) -> Self:
+        """Like `load`, but with the settings in `texts` instead of those of the environment and the file."""
+        names = options_of(cls).keys() - given.keys()
+        found = {name: parse_setting(name, text) for name, text in texts.items() if text and name in names}
         return cls(**{"home": default_home(), **found, **given})
 
     def environment(self) -> dict[str, str]:
@@ -124,22 +101,39 @@ class Config:
         variables = {"HYDRA_HOME": str(self.home)}
         for name in SETTINGS.keys() & vars(self).keys():
             value = getattr(self, name) or ""
-            variables[variable_of(name)] = " ".join(value) if isinstance(value, list | tuple) else str(value)
+            variables[variable_of(name)] = " ".join(value) if isinstance(value, tuple) else str(value)
         return variables
 
 
-def parse_limit(name: str, text: str) -> Any:
-    """Return the value of a field of `Limits` that is given as text. Raises InvalidConfigError."""
+@dataclass(frozen=True, kw_only=True)
+class _CommandLineSettings(Options):
+    web: str = ""
+    """HOST:PORT of the dashboard."""
+    log: Literal["debug", "info", "warning", "error"] = "warning"
+    """Log level: debug, info, warning or error."""
+
+
+SETTINGS = {
+    name: option
+    for owner in (Config, Limits, _CommandLineSettings)
+    for name, option in options_of(owner).items()
+    if name not in ("home", "announce")  # the file lies in the home, and every command would publish a saved address
+}
+"""The options that the configuration file and the environment can set, by name."""
+
+
+def parse_setting(name: str, text: str) -> Any:
+    """Return the value of a setting that is given as text. Raises InvalidConfigError."""
     try:
-        return options_of(Limits)[name].parse(text)
+        return SETTINGS[name].parse(text)
     except InvalidOptionError as error:
         raise InvalidConfigError(f"invalid {name} {text[:80]!r}", expected=error.expected) from None
 
 
-def read_limit(home: Path, name: str) -> Any:
-    """Return the current value of one field of `Limits`, even if others are invalid. Raises InvalidConfigError."""
+def read_setting(home: Path, name: str) -> Any:
+    """Return the current value of one setting, even if others are invalid. Raises InvalidConfigError."""
     text = current(home).get(name)
-    return parse_limit(name, text) if text else options_of(Limits)[name].default
+    return parse_setting(name, text) if text else SETTINGS[name].default
 
 
 def default_home() -> Path:

@@ -20,7 +20,7 @@ from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import InBackground, Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner
-from hydra_node.session.config import InvalidConfigError, read_limit
+from hydra_node.session.config import InvalidConfigError, read_setting
 from hydra_node.session.election import Candidate
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
@@ -148,7 +148,7 @@ class Node:
         """Be the daemon: run the node whenever no trainer or validator does, until canceled or `until_idle`."""
         from hydra_node.p2p.node.peer import PeerOptions
 
-        relay_limit = read_limit(self.session.config.home, "relay_limit") if relays else 0
+        relay_limit = read_setting(self.session.config.home, "relay_limit") if relays else 0
         options = PeerOptions(relay_limit=relay_limit * 1e6)
         caveat = "" if client and client.sender else f"; {CANNOT_SIGN}"
         finished = asyncio.Event()
@@ -234,12 +234,12 @@ def served_by(client: ChainClient | None) -> dict[str, str]:
 
 def _follow_disk_limit(home: Path) -> Callable[[], int | None]:
     """Return a function that reads the setting `disk_limit` in bytes. Raises InvalidConfigError if it is invalid."""
-    gigabytes = read_limit(home, "disk_limit")
+    gigabytes = read_setting(home, "disk_limit")
 
     def read_quota() -> int | None:
         nonlocal gigabytes
         try:
-            gigabytes = read_limit(home, "disk_limit")
+            gigabytes = read_setting(home, "disk_limit")
         except (InvalidConfigError, OSError) as error:  # a typing error must neither end a job nor lift the limit
             log.debug("keeping the earlier disk limit: %s", error)
         return None if gigabytes is None else round(gigabytes * 1e9)

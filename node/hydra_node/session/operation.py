@@ -14,6 +14,7 @@ from hydra_node.chain.tx.transactions import is_abandoned
 from hydra_node.events import Event, Listener
 from hydra_node.p2p import tasks
 from hydra_node.system.processes import WAKE_SECONDS, allow_many_open_files
+from hydra_node.system.spelling import api_function
 
 T = TypeVar("T")
 Work = Callable[[Listener], Coroutine[Any, Any, T]]
@@ -55,6 +56,7 @@ class Operation(Generic[T]):
         """Whether the work has finished, failed or been canceled."""
         return self._task is not None and self._task.done()
 
+    @api_function
     def wait(self, timeout: float | None = None) -> T:
         """Wait for the end of the work, and return its result or raise its error.
 
@@ -62,6 +64,10 @@ class Operation(Generic[T]):
             TimeoutError: It still runs after `timeout` seconds, and goes on.
             concurrent.futures.CancelledError: It was canceled, here or by `hydra-node volunteer stop`.
         """
+        return self.result(timeout)
+
+    def result(self, timeout: float | None = None) -> T:
+        """Like `wait`, but an error names command-line flags instead of Python arguments."""
         with self._canceled_by_interrupt():
             self._until(lambda: self.is_done, timeout)
             self._join()

@@ -278,7 +278,7 @@ class Session:
 
     def run(self, work: Work[T]) -> T:
         """Do asynchronous work, and return its result."""
-        return self.start(work).wait()
+        return self.start(work).result()
 
 
 def _warn_unreported(sender: Sender) -> None:

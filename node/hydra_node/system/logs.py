@@ -8,8 +8,6 @@ from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import TextIO
 
-LEVELS = ("debug", "info", "warning", "error")
-
 Value = int | str | None
 _CONTEXT: ContextVar[Mapping[str, Value | Callable[[], Value]]] = ContextVar("context", default=MappingProxyType({}))
 
@@ -20,7 +18,7 @@ def bind_context(**fields: Value | Callable[[], Value]) -> None:
 
 
 def configure(level: str, stream: TextIO) -> None:
-    """Log to `stream` at `level` (one of LEVELS) and above, unless logging is already configured."""
+    """Log to `stream` at `level`, such as "info", and above, unless logging is already configured."""
     if logging.getLogger().handlers:
         return
     handler = logging.StreamHandler(stream)

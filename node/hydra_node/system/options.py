@@ -42,6 +42,7 @@ class Flag:
 
     Attributes:
         name: The flag, if it is not the field's name: "--trainer" for `trainers`, or "--on/--off" for a switch.
+            A short form may follow a space.
         common: Whether most people need it, so that `--help` lists it first.
         repeatable: Whether it takes several values although the field's type is not a `Sequence`.
         in_file: Whether a job file, which may come from somebody else, can set it.
@@ -111,8 +112,13 @@ class Option:
         return self.field.name
 
     @property
+    def declarations(self) -> list[str]:
+        """The flag and any short form, as Typer takes them."""
+        return self.style.name.split() or ["--" + self.name.replace("_", "-")]
+
+    @property
     def flag(self) -> str:
-        return self.style.name.partition("/")[0] or flag_of(self.name)
+        return self.declarations[0].partition("/")[0]
 
     @property
     def default(self) -> Any:
@@ -192,7 +198,7 @@ class Option:
             value = value.item()
         require_type(self.flag, value, self.kind)
         if self.kind in (int, float):
-            return self._within_bounds(self.kind(value))
+            return self.kind(self._within_bounds(value))
         if self.kind is Path:
             return Path(value)
         return str(value) if self.is_amount else value
@@ -222,11 +228,6 @@ def flattened(owner: type) -> Iterator[Option]:
             yield from flattened(option.kind)
         else:
             yield option
-
-
-def flag_of(name: str) -> str:
-    """Return the usual flag of a Python name: "--max-length" for "max_length"."""
-    return "--" + name.replace("_", "-")
 
 
 def python_names(*owners: type) -> dict[str, str]:

@@ -6,16 +6,10 @@ from typing import Annotated
 import segno
 import typer
 
-from hydra_node.cli.console.client_options import (
-    NodeOptions,
-    SignerOptions,
-    open_client,
-)
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import (
-    NumberArgument,
-)
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.options import NumberArgument
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 
 
@@ -23,8 +17,7 @@ def create(
     request: Annotated[CampaignRequest, FlagsOf(CampaignRequest, without=["skip_unlabeled"])],
     *,
     wait: Annotated[bool, typer.Option(help="Wait for scoring and build the dataset.")] = True,
-    node: NodeOptions,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Create a data campaign and escrow its reward.
 
@@ -33,7 +26,7 @@ def create(
 
     Example: hydra-node campaign create --reference clean.npz --reward 1000 --title "handwritten digits"
     """
-    open_client(output, node).create_campaign(request, wait=wait)
+    client.create_campaign(request, wait=wait)
 
 
 def invite(
@@ -45,7 +38,7 @@ def invite(
     ] = None,
     gateway: Annotated[str, typer.Option(help="URL of the gateway that the link opens on a phone.")] = "",
     revoke: Annotated[bool, typer.Option("--revoke", help="Revoke the unused invitation with this key.")] = False,
-    signer: SignerOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Invite a contributor that you trust, by address or by link.
@@ -57,7 +50,7 @@ def invite(
     """
     if revoke and (address is None or max_items or gateway):
         raise typer.BadParameter("--revoke takes only an invitation's key, as listed by `job show`")
-    campaign = open_client(output, signer).campaign(number)
+    campaign = client.campaign(number)
     if revoke and address is not None:
         campaign.revoke_invitation(address)
         output.event("revoked", f"revoked invitation {address}", key=address)
@@ -72,9 +65,9 @@ def invite(
             output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")
 
 
-def appeal(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
+def appeal(number: NumberArgument, client: Client) -> None:
     """Pay all validators to score a campaign again. Keep serving your data meanwhile.
 
     Example: hydra-node campaign appeal 1
     """
-    open_client(output, signer).campaign(number).appeal()
+    client.campaign(number).appeal()

@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -16,8 +15,6 @@ from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.host import parse_listen
 from hydra_node.session import config as settings
 from hydra_node.session.config import InvalidConfigError
-from hydra_node.session.limits import Limits
-from hydra_node.system.options import options_of
 
 NameArgument = Annotated[str, typer.Argument(help="Setting name, as listed by `config show`.")]
 
@@ -27,6 +24,7 @@ def _check_file(path: str) -> None:
         raise InvalidConfigError(f"there is no file {path}", remedy="check the path")
 
 
+# What a setting's field cannot check, because it takes a file or a library that not every command should load.
 _CHECKS: Mapping[str, Callable[[str], object]] = {
     "password_file": _check_file,
     "deployment": lambda path: Deployment.load(Path(path)),
@@ -35,8 +33,6 @@ _CHECKS: Mapping[str, Callable[[str], object]] = {
     "ipfs_api": check_api_address,
     "max_fee": parse_max_fee,
     "web": parse_listen,
-    "log": settings.check_log_level,
-    **{name: partial(settings.parse_limit, name) for name in options_of(Limits)},
 }
 
 
@@ -48,11 +44,11 @@ def show(output: Output) -> None:
     saved = settings.saved()
     current = settings.current()
     rows = []
-    for name, meaning in settings.SETTINGS.items():
+    for name, option in settings.SETTINGS.items():
         source = settings.variable_of(name)
         if source not in os.environ:
             source = "file" if name in saved else "default"
-        rows.append((name, current.get(name, ""), source, meaning))
+        rows.append((name, current.get(name, ""), source, option.help))
     output.table("settings", ("setting", "value", "from", "meaning"), rows, "")
     output.event("file", f"configuration file: {settings.config_file()}", file=str(settings.config_file()))
 
@@ -63,7 +59,8 @@ def set_(name: NameArgument, value: Annotated[str, typer.Argument(help="New valu
     Example: hydra-node config set wallet ada
     """
     variable = settings.variable_of(name)
-    if name in settings.PATH_SETTINGS or (name == "moderation" and Path(value).is_dir()):
+    settings.parse_setting(name, value)
+    if settings.SETTINGS[name].kind is Path or (name == "moderation" and Path(value).is_dir()):
         value = str(Path(value).expanduser().absolute())  # later commands may run in any directory
     if name in _CHECKS:
         _CHECKS[name](value)

@@ -1,15 +1,15 @@
 """`hydra-node dashboard`: serve the web dashboard."""
 
 import webbrowser
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.client_options import NodeOptions, open_client
 from hydra_node.cli.console.options import reject_conflicts
 from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.dashboard.service import WEB, run_dashboard
 from hydra_node.devnet import network_file
 from hydra_node.events import DashboardStarted
@@ -18,21 +18,14 @@ from hydra_node.session.session import NoNetworkError
 from hydra_node.system.autostart import has_desktop
 
 
-@dataclass(frozen=True, kw_only=True)
-class DashboardOptions(NodeOptions):
-    """The options of the dashboard's node, which belongs to no wallet and so has no `--wallet`."""
-
-    wallet: str = "dashboard"
-
-
 def dashboard(
     context: typer.Context,
-    web: Annotated[str, typer.Option(envvar="HYDRA_WEB", help=f"HOST:PORT of the dashboard. Default: {WEB}.")] = "",
+    web: Annotated[str, typer.Option(help=f"HOST:PORT of the dashboard. Default: {WEB}.")] = "",
     web_password_file: Annotated[Path | None, typer.Option(help="Password file, required off loopback.")] = None,
     browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
     demo: Annotated[Path | None, typer.Option(help="Watch a running demo, given the directory that it prints.")] = None,
     *,
-    node: DashboardOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Serve the web dashboard.
@@ -42,15 +35,16 @@ def dashboard(
 
     Example: hydra-node dashboard
     """
+    config = replace(client.config, wallet="dashboard")  # its node belongs to no wallet, and it shows them all
     keystores = []
     if demo is not None:
         reject_conflicts(context, "--demo", "rpc", "deployment", "keystore", "bootstrap")
         running = network_file.read(demo)
         if running is None:
             raise NoNetworkError(f"no demo is running in {demo}", remedy="start one: make demo")
-        node = replace(node, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=list(running.bootstrap))
+        config = replace(config, rpc=running.rpc, deployment=demo / "deployment.json", bootstrap=running.bootstrap)
         keystores = sorted(demo.glob("*/keystore"))
-    client = open_client(output, node)
+    client.session.reconfigure(config)
     web = web or current().get("web") or WEB
     with run_dashboard(client, web=web, password_file=web_password_file, keystores=keystores) as serving:
         for event in serving.watch():

@@ -7,23 +7,11 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.wallet.keystore import read_secret
-from hydra_node.cli.console.client_options import (
-    AccountOptions,
-    DataDirOption,
-    FetchOptions,
-    NodeOptions,
-    SignerOptions,
-    StoreOptions,
-    open_client,
-)
-from hydra_node.cli.console.data_options import (
-    COLUMN_MAPPING,
-    FORMATS,
-    LicenseOption,
-)
+from hydra_node.cli.console.data_options import COLUMN_MAPPING, FORMATS, LicenseOption
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.output import Output
 from hydra_node.client.campaigns import Campaign
+from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.roles.contributor.status import SubmissionStatus
@@ -39,8 +27,8 @@ def submit(
     license_name: LicenseOption = "CC0-1.0",
     invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
-    node: NodeOptions,
-    output: InteractiveOutput,
+    client: Client,
+    output: Output,
 ) -> None:
     """Submit data to a campaign.
 
@@ -50,7 +38,7 @@ def submit(
     Example: hydra-node data submit --campaign 1 --file my-digits.npz --license CC0-1.0
     """
     link = _read_link(invitation) if invitation else ""
-    chosen = Campaign(open_client(output, node).session, campaign)  # a bad file is reported before the chain is asked
+    chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
     submission = chosen.submit(file, columns=columns, license_name=license_name, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
@@ -66,9 +54,7 @@ def _read_link(file: Path) -> str:
 def forget(
     submission: Annotated[int, typer.Argument(min=1, help="Submission ID, as listed by `data status`.")],
     *,
-    signer: SignerOptions,
-    data_dir: DataDirOption = None,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Revoke a submission, delete its keys and stop serving it.
 
@@ -79,15 +65,14 @@ def forget(
 
     Example: hydra-node data forget 4294967299
     """
-    open_client(output, signer, data_dir=data_dir).submission(submission).cancel()
+    client.submission(submission).cancel()
 
 
-def status(account: AccountOptions, output: Output) -> None:
+def status(client: Client, output: Output) -> None:
     """List your submissions with their deadlines and the time of pay. No password is required.
 
     Example: hydra-node data status --wallet me
     """
-    client = open_client(output, account)
     rows = [astuple(each) for each in client.submissions()]
     columns = [each.name for each in fields(SubmissionStatus)]
     output.table("submissions", columns, rows, "no submissions yet", client.session.reader.currency)
@@ -97,33 +82,32 @@ def keep(
     content: ContentArgument,
     publish: Annotated[bool, typer.Option("--publish", help="Also copy it to your node's Kubo daemon.")] = False,
     *,
-    node: FetchOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Queue content to be fetched and pinned. Your node fetches it once it is running and a peer provides it.
 
     Example: hydra-node data keep bafyrei...
     """
-    client = open_client(output, node)
     client.storage.keep(content, publish=publish)
     command = f"hydra-node volunteer start --no-train --wallet {client.session.wallet_name}"
     text = f"queued {content}; it is fetched while your node is running: {command}"
     output.event("wanted", text, cid=content)
 
 
-def list_(node: StoreOptions, output: Output) -> None:
+def list_(client: Client, output: Output) -> None:
     """List pinned and queued content.
 
     Example: hydra-node data list
     """
-    rows = [astuple(each) for each in open_client(output, node).storage.contents()]
+    rows = [astuple(each) for each in client.storage.contents()]
     output.table("content", ("cid", "state", "tag"), rows, "no pinned or queued content")
 
 
-def remove(content: ContentArgument, node: FetchOptions, output: Output) -> None:
+def remove(content: ContentArgument, client: Client, output: Output) -> None:
     """Delete content and stop fetching it. Blocks shared with other content are kept.
 
     Example: hydra-node data remove bafybei...
     """
-    size = open_client(output, node).storage.remove(content)
+    size = client.storage.remove(content)
     output.event("removed", f"{size} bytes removed", cid=content, size=size)

@@ -5,9 +5,8 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.client_options import FetchOptions, open_client
 from hydra_node.cli.console.data_options import FORMATS, LicenseOption
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 
 DatasetArgument = Annotated[str, typer.Argument(help="Dataset CID, or campaign:N.")]
@@ -18,8 +17,7 @@ def create(
     *,
     columns: ReadOptions,
     license_name: LicenseOption = "none",
-    node: FetchOptions,
-    output: Output,
+    client: Client,
 ) -> None:
     """Create a dataset from local data, without a campaign.
 
@@ -28,7 +26,7 @@ def create(
 
     Example: hydra-node dataset create reviews.csv --label stars
     """
-    open_client(output, node).create_dataset(source, columns=columns, license_name=license_name)
+    client.create_dataset(source, columns=columns, license_name=license_name)
 
 
 def pull(
@@ -36,8 +34,7 @@ def pull(
     out: Annotated[
         Path, typer.Option(help="A folder for load_dataset, a .parquet file, or .npz with unscaled X and y.")
     ],
-    node: FetchOptions,
-    output: Output,
+    client: Client,
 ) -> None:
     """Download, verify and pin a dataset, and save it as Parquet, .npz or a folder with a dataset card.
 
@@ -45,20 +42,20 @@ def pull(
 
     Example: hydra-node dataset pull bafyrei... --out digits.npz
     """
-    open_client(output, node).dataset(dataset).export(out)
+    client.dataset(dataset).export(out)
 
 
-def renew(dataset: DatasetArgument, node: FetchOptions, output: Output) -> None:
+def renew(dataset: DatasetArgument, client: Client) -> None:
     """Create a copy of a campaign's dataset without the submissions that were revoked.
 
     Example: hydra-node dataset renew bafyrei...
     """
-    open_client(output, node).dataset(dataset).renew()
+    client.dataset(dataset).renew()
 
 
-def open_(dataset: DatasetArgument, node: FetchOptions, output: InteractiveOutput) -> None:
+def open_(dataset: DatasetArgument, client: Client) -> None:
     """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
 
     Example: hydra-node dataset open bafyrei...
     """
-    open_client(output, node).dataset(dataset).unseal()
+    client.dataset(dataset).unseal()

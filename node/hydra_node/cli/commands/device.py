@@ -5,8 +5,8 @@ from typing import Annotated
 import segno
 import typer
 
-from hydra_node.cli.console.client_options import ChainOptions, StoreOptions, open_client
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.gateway.devices import DEFAULT_CAP, GatewayDevices
 
 
@@ -14,9 +14,8 @@ def invite(
     count: Annotated[int, typer.Option(help="Number of links; each serves one device.")] = 1,
     cap: Annotated[str, typer.Option(help="Tokens for which you vouch, for each device.")] = DEFAULT_CAP,
     *,
-    chain: ChainOptions,
-    store: StoreOptions,
-    output: InteractiveOutput,
+    client: Client,
+    output: Output,
 ) -> None:
     """Make links for devices that you trust.
 
@@ -24,18 +23,17 @@ def invite(
 
     Example: hydra-node device invite --wallet alice --count 3
     """
-    for each in GatewayDevices(open_client(output, chain, store)).invite(count, cap):
+    for each in GatewayDevices(client).invite(count, cap):
         output.event("invitation", f"invitation {each.number}: {each.link}", number=each.number, link=each.link)
         if not output.as_json:
             segno.make_qr(each.link).terminal(compact=True)
 
 
-def list_(chain: ChainOptions, store: StoreOptions, output: Output) -> None:
+def list_(client: Client, output: Output) -> None:
     """List a gateway's invitations.
 
     Example: hydra-node device list --wallet alice
     """
-    client = open_client(output, chain, store)
     rows = [(each.number, each.state, each.cap_wei, each.signer) for each in GatewayDevices(client).invitations()]
     empty = "no invitations; make one with: hydra-node device invite"
     output.table("invitations", ("number", "state", "cap_wei", "key"), rows, empty, client.session.reader.currency)
@@ -43,8 +41,7 @@ def list_(chain: ChainOptions, store: StoreOptions, output: Output) -> None:
 
 def revoke(
     number: Annotated[int, typer.Argument(help="Invitation number, as listed by `device list`.")],
-    chain: ChainOptions,
-    store: StoreOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Revoke an invitation.
@@ -53,5 +50,5 @@ def revoke(
 
     Example: hydra-node device revoke 2 --wallet alice
     """
-    GatewayDevices(open_client(output, chain, store)).revoke(number)
+    GatewayDevices(client).revoke(number)
     output.event("revoked", f"revoked invitation {number}", number=number)

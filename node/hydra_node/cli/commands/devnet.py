@@ -5,9 +5,9 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.cli.console.client_options import KeystoreOptions, UnlockOptions, open_client
 from hydra_node.cli.console.options import reject_without
 from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.events import Busy
 from hydra_node.system.terminal import pluralize
 
@@ -22,7 +22,7 @@ def up(
     block_time: Annotated[int | None, typer.Option(min=0, help="Seconds between blocks. At first, 1.")] = None,
     share: Annotated[str, typer.Option(help="Let other machines join at this IP or IP:PORT. See `invite`.")] = "",
     *,
-    account: UnlockOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Start the devnet in the background. It consists of a chain, the contracts and a bootstrap peer.
@@ -33,7 +33,6 @@ def up(
     """
     if trainers is None:
         reject_without(context, "--trainers", "wallet", "keystore", "password_file")
-    client = open_client(output, account)
     user = "" if trainers is None else client.create_wallet(exist_ok=True)  # prompts before the slow part
     devnet, listen = client.devnet, client.config.listen
     output.report(Busy("waiting for the devnet"))
@@ -68,21 +67,21 @@ def up(
         output.event("ready", f"{text}; next, see: hydra-node job create --help", workers=status.workers, **funded)
 
 
-def down(output: Output) -> None:
+def down(client: Client, output: Output) -> None:
     """Stop the devnet with its validator and trainers, and keep its state.
 
     Example: hydra-node devnet down
     """
-    stopped = open_client(output).devnet.down()
+    stopped = client.devnet.down()
     output.event("down", "stopped" if stopped else "nothing was running", stopped=stopped)
 
 
-def status(output: Output) -> None:
+def status(client: Client, output: Output) -> None:
     """Show the devnet's processes and contract addresses.
 
     Example: hydra-node devnet status
     """
-    devnet = open_client(output).devnet
+    devnet = client.devnet
     now = devnet.status()
     if now is None:
         output.event("status", "no devnet is running; start one: hydra-node devnet up", running=False)
@@ -103,10 +102,10 @@ def status(output: Output) -> None:
 
 
 def fund(
-    wallet: Annotated[str, typer.Argument(help="Recipient: a local wallet name or an address.")],
+    recipient: Annotated[str, typer.Argument(help="A local wallet name or an address.")],
     amount: Annotated[str, typer.Option(help="Amount of tokens to send.")] = "1000 HYDRA",
     *,
-    keystore: KeystoreOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Fund an account with devnet tokens and ether for gas.
@@ -115,7 +114,6 @@ def fund(
 
     Example: hydra-node devnet fund me
     """
-    client = open_client(output, keystore)
-    address = client.session.address_of(wallet)
+    address = client.session.address_of(recipient)
     wei = client.devnet.fund(address, amount)
     output.event("funded", f"{HYDRA_TOKEN.format(wei, 'exact')} sent to {address}", address=address, amount_wei=wei)

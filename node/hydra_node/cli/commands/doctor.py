@@ -2,18 +2,11 @@
 
 import typer
 
-from hydra_node.cli.console.client_options import AccountOptions, DataDirOption, ListenOption, SwarmOptions, open_client
 from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 
 
-def doctor(
-    *,
-    account: AccountOptions,
-    swarm: SwarmOptions,
-    data_dir: DataDirOption = None,
-    listen: ListenOption = "",
-    output: Output,
-) -> None:
+def doctor(client: Client, output: Output) -> None:
     """Diagnose setup problems.
 
     Checks disk space, arithmetic, wallets, chain, clock, balances, ports and peers. Exits with status 1 if any fails.
@@ -21,7 +14,7 @@ def doctor(
 
     Example: hydra-node doctor --listen 0.0.0.0:4001
     """
-    findings = open_client(output, account, swarm, data_dir=data_dir, listen=listen).diagnose()
+    findings = client.diagnose()
     rows = [[each.check, not each.problem, each.found, each.problem] for each in findings]
     output.table("doctor", ["check", "ok", "found", "problem"], rows, "")
     if any(each.problem for each in findings):

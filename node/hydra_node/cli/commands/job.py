@@ -8,22 +8,10 @@ import typer
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.client_options import (
-    ChainOptions,
-    FetchOptions,
-    GuestOptions,
-    NodeOptions,
-    SignerOptions,
-    SwarmOptions,
-    open_client,
-)
 from hydra_node.cli.console.data_options import COLUMN_MAPPING, GroupByOption, TestOption
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import (
-    NumberArgument,
-    reject_conflicts,
-)
-from hydra_node.cli.console.output import InteractiveOutput, Output, labeled_state
+from hydra_node.cli.console.options import NumberArgument, reject_conflicts
+from hydra_node.cli.console.output import Output, labeled_state
 from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
@@ -36,17 +24,17 @@ from hydra_node.roles.participant.campaign_status import CampaignStatus
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
 
 
-def wait(number: NumberArgument, node: NodeOptions, output: Output) -> None:
+def wait(number: NumberArgument, client: Client) -> None:
     """Follow a job or campaign to its end, and store its model or dataset on this node.
 
     Also works after the end: validators keep the result for 30 days.
 
     Example: hydra-node job wait 2
     """
-    _handle(open_client(output, node), number).wait()
+    _handle(client, number).wait()
 
 
-def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
+def cancel(number: NumberArgument, client: Client) -> None:
     """Cancel your job or campaign.
 
     A job ends at once if training has not begun, and otherwise after a paid notice period. A campaign still scores and
@@ -54,23 +42,22 @@ def cancel(number: NumberArgument, signer: SignerOptions, output: InteractiveOut
 
     Example: hydra-node job cancel 2
     """
-    _handle(open_client(output, signer), number).cancel()
+    _handle(client, number).cancel()
 
 
-def leave(number: NumberArgument, signer: SignerOptions, output: InteractiveOutput) -> None:
+def leave(number: NumberArgument, client: Client) -> None:
     """Leave a job as a trainer. Before training begins, this frees your stake.
 
     Example: hydra-node job leave 2
     """
-    open_client(output, signer).job(number).leave()
+    client.job(number).leave()
 
 
-def show(number: NumberArgument, chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
+def show(number: NumberArgument, client: Client, output: Output) -> None:
     """Show the terms, escrow and progress of a job or campaign.
 
     Example: hydra-node job show 2
     """
-    client = open_client(output, chain, swarm)
     status = _handle(client, number).status()
     currency = client.session.reader.currency
     if isinstance(status, JobStatus):
@@ -153,9 +140,7 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
 def export(
     number: NumberArgument,
     out: Annotated[Path, typer.Option(help="Folder to create, or a .safetensors file for the weights alone.")],
-    chain: ChainOptions,
-    node: GuestOptions,
-    output: Output,
+    client: Client,
 ) -> None:
     """Save a job's trained model with a model card.
 
@@ -165,7 +150,7 @@ def export(
 
     Example: hydra-node job export 2 --out my-model/
     """
-    Job(open_client(output, chain, node).session, number).export(out)
+    Job(client.session, number).export(out)
 
 
 def evaluate(
@@ -176,8 +161,7 @@ def evaluate(
     validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],
-    node: FetchOptions,
-    output: Output,
+    client: Client,
 ) -> None:
     """Measure finished jobs by class and group, and compare them.
 
@@ -189,11 +173,10 @@ def evaluate(
     """
     if validation:
         reject_conflicts(context, "--validation", "test", "group_by", *COLUMN_MAPPING)
-        client = open_client(output, node)
         for number in jobs:
             client.job(number).measure()
         return
-    open_client(output, node).evaluate(*jobs, test=test or None, group_by=group_by, columns=columns)
+    client.evaluate(*jobs, test=test or None, group_by=group_by, columns=columns)
 
 
 def verify(
@@ -202,8 +185,7 @@ def verify(
     accuse: Annotated[bool, typer.Option("--accuse", help="Accuse a false step on chain, for a bond.")] = False,
     threads: Annotated[int, typer.Option(min=1, max=1024, help="CPU threads that compute.")] = 1,
     *,
-    node: NodeOptions,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Replay a job's certified steps, and check that they lead to its model.
 
@@ -213,7 +195,7 @@ def verify(
     Example: hydra-node job verify 2
     """
     first, stop = _parse_range(steps)
-    if not open_client(output, node).job(number).verify(first, stop, accuse=accuse, threads=threads):
+    if not client.job(number).verify(first, stop, accuse=accuse, threads=threads):
         raise typer.Exit(1)
 
 

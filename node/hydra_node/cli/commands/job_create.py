@@ -7,14 +7,9 @@ from typing import Annotated
 import typer
 
 from hydra_node.cli.console import job_file
-from hydra_node.cli.console.client_options import (
-    NodeOptions,
-    open_client,
-)
-from hydra_node.cli.console.options import (
-    reject_conflicts,
-)
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.options import reject_conflicts
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 
@@ -28,8 +23,8 @@ def create(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Show the plan and its cost, then exit.")] = False,
     file: Annotated[Path | None, typer.Option(callback=job_file.apply, is_eager=True, help="Options in TOML.")] = None,
     wait: Annotated[bool, typer.Option(help="Follow the job, or leave it to a background node.")] = True,
-    node: NodeOptions,
-    output: InteractiveOutput,
+    client: Client,
+    output: Output,
 ) -> None:
     """Train a model: as a paid job, or with --local on this machine.
 
@@ -43,7 +38,6 @@ def create(
     for key in job_file.overridden_keys(context):
         output.note(f"--{key} replaces the value in {file}")
     request = replace(request, spec=context.meta.get(job_file.SPEC_OVERRIDES, {}))
-    client = open_client(output, node)
     if dry_run:
         client.plan_job(request, local=local)
     elif local:

@@ -1,17 +1,16 @@
 """`hydra-node job list`, which starts faster without the imports of the other job commands."""
 
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.client_options import ChainOptions, SwarmOptions, open_client
 from hydra_node.cli.console.output import Output, labeled_state
+from hydra_node.client.client import Client
 from hydra_node.roles.participant.listing import summaries
 
 
-def list_jobs(chain: ChainOptions, swarm: SwarmOptions, output: Output) -> None:
+def list_jobs(client: Client, output: Output) -> None:
     """List the training jobs and the campaigns on this chain.
 
     Example: hydra-node job list
     """
-    client = open_client(output, chain, swarm)
     found = summaries(client.session, Kind.TRAINING, Kind.CAMPAIGN)
     columns = ("job", "kind", "title", "state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
     rows = [list(labeled_state(vars(each)).values()) for each in found]

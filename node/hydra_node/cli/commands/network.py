@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.client_options import BootstrapOption, ChainOptions, RpcOption, UnlockOptions, open_client
-from hydra_node.cli.console.output import InteractiveOutput, Output
-from hydra_node.client.client import Profile
+from hydra_node.cli.console.options import take_link_rpc
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client, Profile
 from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.participant.join_link import JoinLink
 
@@ -23,9 +23,7 @@ def deploy(
     ] = [],
     token: Annotated[str, typer.Option(help="Address of an existing ERC-20, such as USDC, for stakes and pay.")] = "",
     *,
-    wallet: UnlockOptions,
-    rpc: RpcOption = "",
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Deploy the Hydra contracts to a chain.
 
@@ -34,7 +32,7 @@ def deploy(
     Example: hydra-node deploy sepolia.json --rpc https://... --profile testnet --set max_memory_bytes=16000000000
     """
     parameters = _parse_overrides(overrides, token)
-    open_client(output, wallet, rpc=rpc).deploy(out, profile=profile, parameters=parameters)
+    client.deploy(out, profile=profile, parameters=parameters)
 
 
 def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
@@ -47,31 +45,31 @@ def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
     return changed
 
 
-def invite(*, chain: ChainOptions, bootstrap: BootstrapOption = [], output: Output) -> None:
+def invite(client: Client, output: Output) -> None:
     """Print a link with which others can join this network.
 
     The link holds the deployment and bootstrap peers. That of a shared devnet also holds its host's address and key.
 
     Example: hydra-node invite
     """
-    link = open_client(output, chain, bootstrap=bootstrap).invite()
+    link = client.invite()
     if not JoinLink.parse(link).rpc:
         typer.echo("the link holds no endpoint: others join with their own, by --rpc URL", err=True)
     output.event("invite", link, link=link)
 
 
 def join(
+    context: typer.Context,
     link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
-    rpc: Annotated[str, typer.Option(help="Your own JSON-RPC URL, for a network on a public chain.")] = "",
     replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
     *,
-    account: UnlockOptions,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Join a network from a link.
 
     Verifies the contracts, saves the settings, creates a wallet if there is none and, on a devnet, requests test funds.
+    A link to a public chain needs your own --rpc.
 
     Example: hydra-node join hydra://join/LINK
     """
-    open_client(output, account).join(link, rpc=rpc, replace=replace)
+    client.join(link, rpc=take_link_rpc(context, client), replace=replace)

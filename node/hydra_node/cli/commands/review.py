@@ -5,9 +5,9 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.client_options import NodeOptions, open_client
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
 from hydra_node.roles.sponsor.campaigns.review import display
 from hydra_node.roles.sponsor.campaigns.review.submissions import (
@@ -31,7 +31,7 @@ def review(
     state: Annotated[ItemState | None, typer.Option(help="Show only these items, and hide no content.")] = None,
     page: Annotated[int, typer.Option(min=1, help=f"Which page of {PAGE_ITEMS} items to show.")] = 1,
     *,
-    node: NodeOptions,
+    client: Client,
     output: Output,
 ) -> None:
     """Review the data of a finished campaign. This changes its dataset, and nobody's pay.
@@ -50,7 +50,7 @@ def review(
     if decides and filters:
         raise InvalidOptionError("--state and --page only choose what is shown", remedy="name items with --item")
 
-    opened = open_client(output, node).campaign(number).review()
+    opened = client.campaign(number).review()
     if submission is None:
         _show_submissions(output, opened.submissions())
         output.note("to see the items, add --submission N, or run: hydra-node dashboard")

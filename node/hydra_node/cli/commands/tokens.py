@@ -4,35 +4,31 @@ from typing import Annotated, Literal
 
 import typer
 
-from hydra_node.cli.console.client_options import AccountOptions, SignerOptions, SwarmOptions, open_client
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 
 RoleOption = Annotated[Literal["trainer", "validator"], typer.Option(help="Staking role.")]
 AmountArgument = Annotated[str, typer.Argument(help="Amount, such as 100, with or without the token symbol.")]
 
 
-def stake(
-    amount: AmountArgument, role: RoleOption = "trainer", *, signer: SignerOptions, output: InteractiveOutput
-) -> None:
+def stake(amount: AmountArgument, role: RoleOption = "trainer", *, client: Client) -> None:
     """Stake tokens as a trainer or validator. Stake can be slashed for dishonest work.
 
     Example: hydra-node stake 100 --role trainer
     """
-    open_client(output, signer).stake(amount, role)
+    client.stake(amount, role)
 
 
 def unstake(
     amount: Annotated[str, typer.Argument(help="Amount to unbond. Omit it to withdraw unbonded stake.")] = "",
     role: RoleOption = "trainer",
     *,
-    signer: SignerOptions,
-    output: Output,
+    client: Client,
 ) -> None:
     """Start unbonding stake, or withdraw unbonded stake.
 
     Example: hydra-node unstake 100 ; later: hydra-node unstake
     """
-    client = open_client(output, signer)
     if amount:
         client.unstake(amount, role)
     else:
@@ -42,29 +38,28 @@ def unstake(
 def transfer(
     amount: AmountArgument,
     to: Annotated[str, typer.Option(help="Recipient: a local wallet name or an address.")],
-    signer: SignerOptions,
-    output: InteractiveOutput,
+    client: Client,
 ) -> None:
     """Send tokens to another account.
 
     Example: hydra-node transfer 5 --to friend
     """
-    open_client(output, signer).transfer(amount, to)
+    client.transfer(amount, to)
 
 
-def balance(account: AccountOptions, swarm: SwarmOptions, output: Output) -> None:
+def balance(client: Client, output: Output) -> None:
     """Show balances, stakes and claimable rewards. No password is required.
 
     Example: hydra-node balance --wallet me
     """
-    output.report(open_client(output, account, swarm).balance())
+    output.report(client.balance())
 
 
-def claim(signer: SignerOptions, swarm: SwarmOptions, output: Output) -> None:
+def claim(client: Client) -> None:
     """Claim your rewards, fees and refunds.
 
     Also releases the stake and bonds that jobs no longer need.
 
     Example: hydra-node claim --wallet me
     """
-    open_client(output, signer, swarm).claim()
+    client.claim()

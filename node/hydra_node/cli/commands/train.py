@@ -4,9 +4,9 @@ from typing import Annotated, Any
 
 import typer
 
-from hydra_node.cli.console.client_options import WorkerNodeOptions, open_client
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.groups import WITH_ANNOUNCE
+from hydra_node.client.client import Client
 from hydra_node.daemon.limits import apply_priority
 from hydra_node.errors import InvalidOptionError
 from hydra_node.session.limits import Limits
@@ -22,8 +22,7 @@ def stake_and_train(
     ] = "cpu",
     *,
     limits: Annotated[dict[str, Any], FlagsOf(Limits)],
-    node: WorkerNodeOptions,
-    output: InteractiveOutput,
+    client: Annotated[Client, WITH_ANNOUNCE],
 ) -> None:
     """Stake, join a training job and earn rewards.
 
@@ -35,7 +34,6 @@ def stake_and_train(
     """
     if job != "auto" and not (job.isdecimal() and int(job) > 0):
         raise InvalidOptionError(f"invalid job {job!r}", expected="a job ID or auto", remedy="see: hydra-node job list")
-    client = open_client(output, node)
     apply_priority(client.config.home)
     number = None if job == "auto" else int(job)
     client.train(number, stake=stake, follow=follow, min_pay=min_pay, device=device, **limits).wait()

@@ -4,16 +4,16 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.client_options import AccountOptions, SignerOptions, open_client
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 
 
-def list_(account: AccountOptions, output: Output) -> None:
+def list_(client: Client, output: Output) -> None:
     """List an account's last 20 transactions, oldest first. No password is required.
 
     Example: hydra-node tx list --wallet me
     """
-    sent = open_client(output, account).transactions()[-20:]
+    sent = client.transactions()[-20:]
     rows = [(each.number, each.state, each.call, each.created_at, " ".join(each.hashes), each.reason) for each in sent]
     columns = ("number", "state", "call", "created_at", "hashes", "reason")
     output.table("transactions", columns, rows, empty="no transactions sent from this machine")
@@ -21,8 +21,8 @@ def list_(account: AccountOptions, output: Output) -> None:
 
 def cancel(
     number: Annotated[int, typer.Argument(help="Transaction number, as listed by `tx list`.")],
-    signer: SignerOptions,
-    output: InteractiveOutput,
+    client: Client,
+    output: Output,
 ) -> None:
     """Cancel a pending transaction.
 
@@ -31,7 +31,6 @@ def cancel(
 
     Example: hydra-node tx cancel 3
     """
-    client = open_client(output, signer)
     client.cancel_transaction(number)
     check = client.session.signer.command("tx list")
     text = f"sent a cancellation of transaction {number}; check the result with: {check}"

@@ -1,15 +1,14 @@
 """`hydra-node volunteer`: run a node in the background, and earn with a computer's spare time."""
 
-from dataclasses import replace
 from datetime import datetime
 from typing import Annotated
 
 import msgspec
 import typer
 
-from hydra_node.cli.console.client_options import AccountOptions, DataDirOption, NodeOptions, UnlockOptions, open_client
-from hydra_node.cli.console.options import given_options, reject_conflicts
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.options import reject_conflicts, take_link_rpc
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.daemon import background
 from hydra_node.daemon.activity import State
 from hydra_node.errors import HydraError, InvalidOptionError
@@ -29,8 +28,8 @@ def start(
     no_train: Annotated[bool, typer.Option("--no-train", help="Only run the node: neither stake nor train.")] = False,
     foreground: Annotated[bool, typer.Option("--foreground", help="With --no-train: run in this terminal.")] = False,
     *,
-    node: NodeOptions,
-    output: InteractiveOutput,
+    client: Client,
+    output: Output,
 ) -> None:
     """Join a network and start earning in the background.
 
@@ -50,15 +49,11 @@ def start(
             remedy = "to train in this terminal, run: hydra-node stake-and-train --follow"
             raise InvalidOptionError("--foreground needs --no-train", remedy=remedy)
         reject_conflicts(context, "--foreground", "at_login")
-        background.serve(open_client(output, node).session).wait()
+        background.serve(client.session).wait()
         return
 
-    # The endpoint of the current network, from a variable, must not be taken for that of the link's.
-    own_rpc = node.rpc if link and given_options(context, "rpc") else ""
-    if link:
-        reject_conflicts(context, "a link", "deployment", "bootstrap")
-        node = replace(node, rpc="")
-    volunteer = open_client(output, node).volunteer
+    own_rpc = take_link_rpc(context, client) if link else ""
+    volunteer = client.volunteer
     if at_login is False:
         volunteer.start_at_login(enabled=False)  # first, or `start` would save the password for it
     volunteer.start(link, train=not no_train, rpc=own_rpc, stake=stake, min_pay=min_pay)
@@ -75,12 +70,11 @@ def start(
         output.note("it will not start at login; to change that: hydra-node volunteer start --at-login")
 
 
-def status(*, account: AccountOptions, data_dir: DataDirOption = None, output: Output) -> None:
+def status(client: Client, output: Output) -> None:
     """Show what this computer is doing or why not, its unfinished duties, and what it has earned.
 
     Example: hydra-node volunteer status
     """
-    client = open_client(output, account, data_dir=data_dir)
     found = client.volunteer.status()
     lines = [f"node: process {found.pid} serves at {found.address}" if found.pid else "node: not running"]
     if found.pid and not found.unlocked:
@@ -120,6 +114,7 @@ def status(*, account: AccountOptions, data_dir: DataDirOption = None, output: O
 def pause(
     hours: Annotated[float | None, typer.Option(help="Resume after this many hours. Default: when told to.")] = None,
     *,
+    client: Client,
     output: Output,
 ) -> None:
     """Pause this computer's trainers, even across restarts.
@@ -128,16 +123,16 @@ def pause(
 
     Example: hydra-node volunteer pause --hours 2
     """
-    open_client(output).volunteer.pause(hours)
+    client.volunteer.pause(hours)
     output.event("paused", "training pauses after the current step; to continue: hydra-node volunteer resume")
 
 
-def resume(output: Output) -> None:
+def resume(client: Client, output: Output) -> None:
     """End a pause.
 
     Example: hydra-node volunteer resume
     """
-    open_client(output).volunteer.resume()
+    client.volunteer.resume()
     output.event("resumed", "the pause has ended; see: hydra-node volunteer status")
 
 
@@ -146,15 +141,14 @@ def stop(
         bool, typer.Option("--forget-password", help="Also delete it from the keyring, once you have entered it.")
     ] = False,
     *,
-    account: UnlockOptions,
-    data_dir: DataDirOption = None,
+    client: Client,
     output: Output,
 ) -> None:
     """Stop the node and every command that shares it, and no longer start at login.
 
     Example: hydra-node volunteer stop
     """
-    volunteer = open_client(output, account, data_dir=data_dir).volunteer
+    volunteer = client.volunteer
     was_running = volunteer.stop()
     text = "the node is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
     output.event("volunteer_stopped", text, was_running=was_running)

@@ -8,21 +8,19 @@ import msgspec
 import typer
 
 from hydra_node.chain.wallet.keystore import InvalidWalletError, Wallet, read_secret
-from hydra_node.cli.console.client_options import KeystoreOptions, PasswordFileOption, open_client
 from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
 from hydra_node.session.session import Session
 
 NameArgument = Annotated[str, typer.Argument(help="Wallet name (letters and digits).")]
 
 
-def new(
-    name: NameArgument, *, keystore: KeystoreOptions, password_file: PasswordFileOption = None, output: Output
-) -> None:
+def new(name: NameArgument, *, client: Client, output: Output) -> None:
     """Create a wallet.
 
     Example: hydra-node wallet new me
     """
-    session = open_client(output, keystore, password_file=password_file).session
+    session = client.session
     session.wallets.check_free(name)
     _show(session, name, session.wallets.new(name, session.password(is_new=True)), output)
 
@@ -35,12 +33,12 @@ def _show(session: Session, name: str, wallet: Wallet, output: Output) -> None:
     output.event("wallet", text, name=name, address=address)
 
 
-def list_(keystore: KeystoreOptions, output: Output) -> None:
+def list_(client: Client, output: Output) -> None:
     """List the wallets in the keystore, with their addresses on the current network.
 
     Example: hydra-node wallet list --json
     """
-    session = open_client(output, keystore).session
+    session = client.session
     store = session.wallets
     rows = [(entry.name, session.known_address(entry), entry.path) for entry in store.list()]
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
@@ -72,8 +70,7 @@ def import_(
     mnemonic_file: Annotated[Path | None, typer.Option(help="File with a BIP-39 recovery phrase.")] = None,
     account: Annotated[int, typer.Option(help="Account index to derive from the recovery phrase.")] = 0,
     *,
-    keystore: KeystoreOptions,
-    password_file: PasswordFileOption = None,
+    client: Client,
     output: Output,
 ) -> None:
     """Import a private key, recovery phrase or JSON keystore.
@@ -84,11 +81,13 @@ def import_(
     """
     if key_file and mnemonic_file:
         raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
-    session = open_client(output, keystore, password_file=password_file).session
+    session = client.session
     store = session.wallets
     store.check_free(name)
     file = key_file or mnemonic_file
-    secret = read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True)
+    secret = (
+        read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True, err=True)
+    )
     secret = _key_in_backup(secret) or secret
     is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
     if account and not is_phrase:

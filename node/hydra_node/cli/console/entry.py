@@ -11,10 +11,9 @@ from importlib.metadata import version
 from typing import Annotated
 
 import typer
-from typer.core import TyperGroup
 
 from hydra_node.chain.wallet import password
-from hydra_node.cli.console.groups import INTERRUPTED, Commands
+from hydra_node.cli.console.groups import INTERRUPTED, Commands, Group
 from hydra_node.errors import HydraError
 from hydra_node.session import config
 from hydra_node.system import allocator, extras, logs, processes, terminal
@@ -35,7 +34,7 @@ VersionOption = Annotated[
 ]
 
 
-def program(group: type[TyperGroup] = TyperGroup) -> Commands:
+def program(group: type[Group] = Group) -> Commands:
     """Return an empty root command, with shell completion and the exit statuses in its help."""
     # Rich help truncates option names on narrow terminals.
     return Commands(
@@ -52,7 +51,7 @@ def run(app: typer.Typer, name: str) -> None:
     terminal.prepare_streams()
     processes.on_stop_request(signal.default_int_handler)  # a shell starts its background jobs with SIGINT ignored
     try:
-        logs.configure(config.check_log_level(config.current().get("log") or "warning"), sys.stderr)
+        logs.configure(config.read_setting(config.default_home(), "log"), sys.stderr)
         with extras.explained():
             app(terminal.arguments())
     except (HydraError, OSError) as error:

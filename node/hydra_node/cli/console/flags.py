@@ -80,7 +80,7 @@ def _parameter(option: Option, flags: Mapping[str, str], heading: str) -> inspec
         collected = list[str] | None
         sentences.append("Repeatable.")
     declaration = typer.Option(
-        option.style.name or option.flag,
+        *option.declarations,
         help=" ".join(sentences),
         metavar=None if option.kind is bool else _METAVARS.get(option.kind, "<str>"),
         show_default=False,

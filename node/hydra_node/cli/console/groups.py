@@ -1,32 +1,52 @@
-"""Option groups, which let commands share options that are declared once.
+"""Makes a command of a function.
 
-An option group is a dataclass. Each field that is annotated with a `typer.Option` is a command-line option, and any
-other field keeps its default. A command offers all options of a group by taking a parameter of the group's type:
+    def create(request: JobRequest, dry_run: Annotated[bool, typer.Option()], client: Client, output: Output): ...
 
-    def cancel(number: int, *, signer: SignerOptions, output: Output) -> None: ...
-
-Groups extend each other, and a command takes the smallest that it needs, so it offers no option that it ignores.
+A parameter whose type is an `Options` class stands for the flags of its fields, and any other is left to Typer.
+Every command also accepts `--json`, `--yes` and the connection options. It receives them, if it needs them, as the
+parameters named `output` and `client`.
 """
 
 import copy
-import dataclasses
 import functools
 import inspect
 from collections.abc import Callable
 from concurrent.futures import CancelledError
-from typing import Annotated, Any, TypeVar, get_args, get_origin, get_type_hints
+from inspect import Parameter
+from typing import Any, TypeVar, get_args, get_type_hints
 
 import typer
-from typer.core import TyperOption
+from typer.core import TyperGroup, TyperOption
 
 from hydra_node.cli.console.flags import FlagsOf, build
-from hydra_node.cli.console.help import BriefHelpCommand, HelpAllOption
-from hydra_node.cli.console.output import stop_spinner
+from hydra_node.cli.console.help import SHARED, BriefHelpCommand, HelpAllOption
+from hydra_node.cli.console.output import Output, stop_spinner
 from hydra_node.errors import HydraError
+from hydra_node.session.config import Config
 from hydra_node.system.options import Options
 
 INTERRUPTED = 130
 Command = TypeVar("Command", bound=Callable[..., Any])
+
+WITH_ANNOUNCE = FlagsOf(Config)
+"""Annotates the `client` of a trainer or validator, whose stake lets it publish its address on chain."""
+_CONNECTION = FlagsOf(Config, without=["announce"])
+_OUTPUT = FlagsOf(Output)
+
+
+class Group(TyperGroup):
+    """A group of commands that also accepts the options of every command before the command's name."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        shared = {flag: each for each in (*_CONNECTION.options(), *_OUTPUT.options()) for flag in each.declarations}
+        count = 0
+        while count < len(args) and (option := shared.get(args[count].partition("=")[0])):
+            value_follows = option.kind is not bool and "=" not in args[count]
+            count += 2 if value_follows else 1
+        leading, rest = args[:count], args[count:]
+        if rest and not rest[0].startswith("-"):  # otherwise no command runs, as with --help
+            rest[1:1] = leading
+        return super().parse_args(ctx, rest)
 
 
 class StrictCommand(BriefHelpCommand):
@@ -73,7 +93,7 @@ def _spell_as_given(error: HydraError, context: Any) -> None:
 
 
 class Commands(typer.Typer):
-    """A set of commands whose parameters may be option groups."""
+    """A set of commands whose parameters may be `Options` classes."""
 
     def command(self, name: str | None = None, **settings: Any) -> Callable[[Command], Command]:
         """Return a decorator that registers a function as a command, and leaves the function unchanged."""
@@ -81,20 +101,10 @@ class Commands(typer.Typer):
         register = super().command(name, **settings)
 
         def decorate(function: Command) -> Command:
-            register(_expand_groups(function))
+            register(_with_flags(function))
             return function
 
         return decorate
-
-
-def _options_of(group: type[Any]) -> dict[str, inspect.Parameter]:
-    """Return the options of a group by field name, as the parameters that typer expects."""
-    defaults = group()
-    return {
-        name: inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=getattr(defaults, name), annotation=hint)
-        for name, hint in get_type_hints(group, include_extras=True).items()
-        if get_origin(hint) is Annotated
-    }
 
 
 def _flags_of(hint: Any) -> FlagsOf | None:
@@ -103,34 +113,45 @@ def _flags_of(hint: Any) -> FlagsOf | None:
     return next((each for each in get_args(hint) if isinstance(each, FlagsOf)), None)
 
 
-def _expand_groups(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function that takes the options of each group in place of the group, and calls `function`."""
+def _open_client(given: dict[str, Any], output: Output) -> object:
+    from hydra_node.client.client import Client  # which the list of commands should not wait for
+
+    config = Config.load(**{name: value for name, value in given.items() if value})
+    return Client(config, on_event=output.report, confirm=output.confirm)
+
+
+def _with_flags(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return a function for Typer, which takes one parameter for each flag and calls `function`."""
     hints = get_type_hints(function, include_extras=True)
-    group_options: dict[str, dict[str, inspect.Parameter]] = {}
-    parameters: list[inspect.Parameter] = [
-        inspect.Parameter("help_all", inspect.Parameter.KEYWORD_ONLY, default=False, annotation=HelpAllOption)
-    ]
-    for name, parameter in inspect.signature(function).parameters.items():
-        if flags := _flags_of(hints[name]):
-            parameters.extend(flags.parameters())
-        elif dataclasses.is_dataclass(hints[name]):
-            group_options[name] = _options_of(hints[name])
-            parameters.extend(group_options[name].values())
+    connection = _flags_of(hints.get("client")) or _CONNECTION
+    own = [each for each in inspect.signature(function).parameters.values() if each.name not in ("client", "output")]
+
+    parameters = []
+    for each in own:
+        if flags := _flags_of(hints[each.name]):
+            parameters += flags.parameters()
         else:
-            parameters.append(parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY, annotation=hints[name]))
+            parameters.append(each.replace(kind=Parameter.KEYWORD_ONLY, annotation=hints[each.name]))
+    parameters += _OUTPUT.parameters(SHARED) + connection.parameters(SHARED)
+    parameters.append(Parameter("help_all", Parameter.KEYWORD_ONLY, default=False, annotation=HelpAllOption))
 
     @functools.wraps(function)
     def expanded(**values: Any) -> Any:
-        del values["help_all"]
-        groups = {}
-        for name, hint in hints.items():
+        arguments = {}
+        for each in own:
+            hint = hints[each.name]
             if flags := _flags_of(hint):
-                given = flags.given({each.name: values.pop(each.name) for each in flags.options()})
-                groups[name] = build(flags.owner, given) if flags.owner in (hint, *get_args(hint)) else given
-        for name, options in group_options.items():
-            given = {option: values.pop(option) for option in options}
-            groups[name] = hints[name](**given)
-        return function(**values, **groups)
+                given = flags.given(values)
+                wants_instance = flags.owner in (hint, *get_args(hint))
+                arguments[each.name] = build(flags.owner, given) if wants_instance else given
+            else:
+                arguments[each.name] = values[each.name]
+        output = Output(**_OUTPUT.given(values))
+        if "output" in hints:
+            arguments["output"] = output
+        if "client" in hints:
+            arguments["client"] = _open_client(connection.given(values), output)
+        return function(**arguments)
 
     # Typer reads both. The signature also rejects an option that a command declares twice.
     expanded.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]

@@ -1,10 +1,13 @@
 """Options that several commands have, and checks that no option is given in vain."""
 
+from dataclasses import replace
 from typing import Annotated
 
 import typer
 
+from hydra_node.client.client import Client
 from hydra_node.errors import InvalidOptionError
+from hydra_node.session.config import read_setting
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
 
@@ -29,3 +32,13 @@ def reject_without(context: typer.Context, missing: str, *parameters: str) -> No
     """Raise InvalidOptionError if any of `parameters`, which need what is `missing`, was given by the user."""
     for given in given_options(context, *parameters):
         raise InvalidOptionError(f"{given} has no effect without {missing}", remedy=f"remove it, or add {missing}")
+
+
+def take_link_rpc(context: typer.Context, client: Client) -> str:
+    """Return the `--rpc` that was given with a link, and leave `client` on the network that the link would replace.
+
+    The current network's endpoint, from a setting, must not be taken for that of the link's network, nor the reverse.
+    """
+    reject_conflicts(context, "a link", "deployment", "bootstrap")
+    client.session.reconfigure(replace(client.config, rpc=read_setting(client.config.home, "rpc")))
+    return context.params["rpc"] or ""

@@ -22,6 +22,7 @@ from hydra_node.chain.amounts import BASE_UNITS, Currency
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError, printable
 from hydra_node.events import Busy, Event, Note
+from hydra_node.system.options import Flag, Options
 from hydra_node.system.terminal import can_prompt
 
 _spinner = contextlib.ExitStack()  # a process has one terminal
@@ -40,11 +41,14 @@ class Labeled:
         return self.code
 
 
-@dataclass(frozen=True, slots=True)
-class Output:
-    """Writer of command output to stdout. With `as_json`, each event is one JSON line."""
+@dataclass(frozen=True)
+class Output(Options):
+    """Prints a command's results to stdout, and asks before it spends tokens or does what cannot be undone."""
 
-    as_json: Annotated[bool, typer.Option("--json", help="Print output as JSON, one object per line.")] = False
+    as_json: Annotated[bool, Flag("--json")] = False
+    """Print output as JSON, one object per line."""
+    yes: Annotated[bool, Flag("--yes -y")] = False
+    """Skip confirmation prompts."""
 
     def report(self, event: Event) -> None:
         """Print one of the client's events. `Busy` is only a spinner on stderr, if that is a terminal."""
@@ -104,13 +108,6 @@ class Output:
     def note(self, text: str) -> None:
         """Print a line of information. In JSON mode it goes to stderr."""
         self.report(Note(text))
-
-
-@dataclass(frozen=True, slots=True)
-class InteractiveOutput(Output):
-    """The output of a command that asks before it spends tokens or does something that cannot be undone."""
-
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Skip confirmation prompts.")] = False
 
     def confirm(self, question: str) -> bool:
         """Prompt for confirmation unless `yes` is set, and return True.

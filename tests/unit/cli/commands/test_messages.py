@@ -6,10 +6,10 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from hydra_node import Client
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Accused, TrainerJoined
 from hydra_node.cli.commands import tokens
-from hydra_node.cli.console.client_options import SignerOptions, SwarmOptions
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
@@ -32,7 +32,7 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     monkeypatch.setattr(Node, "ephemeral", lambda *_: contextlib.nullcontext(MagicMock()))
     monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
-    tokens.claim(signer=SignerOptions(), swarm=SwarmOptions(), output=Output())
+    tokens.claim(Client(on_event=Output().report))
     client.training.release_bond.assert_called_once_with(3, 7)
     client.training.release.assert_called_once_with(3, "0xMe")
     assert capsys.readouterr().out == "125 HYDRA of stake is free again\n"

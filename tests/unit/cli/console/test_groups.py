@@ -1,94 +1,86 @@
-"""Option groups give every command the same options, which reach it as one value."""
+"""Every command accepts `--yes`, `--json` and the connection options, and imports little."""
 
-import dataclasses
-import inspect
+import json
 import subprocess
 from pathlib import Path
-from typing import Any, get_type_hints
+from typing import Any
 
 import pytest
 import typer
 from typer.testing import CliRunner
 
-from hydra_node.cli.console.client_options import (
-    ChainOptions,
-    GuestOptions,
-    KeystoreOptions,
-    NodeOptions,
-    SignerOptions,
-    SwarmOptions,
-    UnlockOptions,
-    WorkerNodeOptions,
-)
+from hydra_node import Client
 from hydra_node.cli.console.groups import Commands
-from hydra_node.cli.console.output import InteractiveOutput, Output
+from hydra_node.cli.console.options import take_link_rpc
+from hydra_node.cli.main import app as node
 from hydra_node.system.processes import python_command
+from hydra_validator.cli import app as validator
 from tests.unit.cli.commands.test_help import COMMANDS
 
-SIGNER = {"--rpc", "--deployment", "--keystore", "--wallet", "--password-file"}
-GUEST = {"--wallet", "--data-dir", "--bootstrap", "--ipfs-api"}
-NODE = SIGNER | GUEST | {"--listen", "--upload-limit"}
-FLAGS: dict[type, set[str]] = {
-    ChainOptions: {"--rpc", "--deployment"},
-    KeystoreOptions: {"--keystore"},
-    UnlockOptions: {"--keystore", "--wallet", "--password-file"},
-    SignerOptions: SIGNER,
-    SwarmOptions: {"--bootstrap", "--ipfs-api"},
-    GuestOptions: GUEST,
-    NodeOptions: NODE,
-    WorkerNodeOptions: NODE | {"--announce"},
-    Output: {"--json"},
-    InteractiveOutput: {"--json", "--yes"},
-}
-# Each has an option of its own in place of the shared one.
-OWN_OPTIONS = {
-    ("hydra-node", "join"): "--rpc",
-}
+CONNECTION = ("rpc", "deployment", "keystore", "password_file", "data_dir", "ipfs_api", "listen", "upload_limit")
 
 
-def program_of(group: type, received: list[Any]) -> Commands:
-    """Return a program whose only command takes `group` and appends it to `received`."""
-
-    def command(options: Any) -> None:
-        received.append(options)
-
-    command.__annotations__["options"] = group
-    app = Commands(add_completion=False)
-    app.command()(command)
-    return app
-
-
-def describe(command: Any) -> dict[str, tuple[Any, ...]]:
-    return {each.opts[0]: (each.opts, each.envvar, each.default, each.help) for each in command.params}
-
-
-@pytest.mark.parametrize("group", FLAGS)
-def test_a_group_offers_exactly_its_options(group: type) -> None:
-    assert describe(typer.main.get_command(program_of(group, []))).keys() == FLAGS[group] | {"--help-all"}
+@pytest.fixture(autouse=True)
+def _home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
 
 
 @pytest.mark.parametrize(("path", "command"), COMMANDS, ids=[" ".join(path) for path, _ in COMMANDS])
-def test_every_command_offers_its_groups_whole_and_alike(path: tuple[str, ...], command: Any) -> None:
-    offered = describe(command)
-    for hint in get_type_hints(inspect.unwrap(command.callback), include_extras=True).values():
-        if isinstance(hint, type) and dataclasses.is_dataclass(hint):
-            expected = describe(typer.main.get_command(program_of(hint, [])))
-            assert {flag: offered.get(flag) for flag in expected} == expected
-    shared = describe(typer.main.get_command(program_of(WorkerNodeOptions, [])))
-    differing = [flag for flag in shared if offered.get(flag, shared[flag]) != shared[flag]]
-    assert differing == ([OWN_OPTIONS[path]] if path in OWN_OPTIONS else [])
+def test_every_command_takes_the_shared_options(path: tuple[str, ...], command: Any) -> None:
+    flags = ["--yes", "--json", "-w", "1", "--bootstrap=1", *(f"--{name.replace('_', '-')}=1" for name in CONNECTION)]
+    with command.make_context(path[-1], flags, resilient_parsing=True) as context:
+        assert all(context.params[name] for name in ("yes", "as_json", "wallet", "bootstrap", *CONNECTION))
+        listed = [line for line in command.get_help(context).partition("Options:")[2].splitlines() if line[:3] == "  -"]
+    assert len(listed) <= 13 and "--help-all" in listed[-1]
 
 
-def test_arguments_and_variables_reach_the_group(tmp_path: Path) -> None:
-    received: list[Any] = []
-    arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b", "--upload-limit", "2"]
-    result = CliRunner().invoke(program_of(NodeOptions, received), arguments, env={"HYDRA_RPC": "http://chain"})
+@pytest.mark.parametrize(
+    "line",
+    [
+        "--json wallet list",
+        "wallet --json -y list",
+        "--wallet list --rpc=x data list --json",
+        "--yes config -w a show --json",
+        "--json config set wallet ada",
+        "--json devnet status",
+        "--json volunteer pause",
+    ],
+)
+def test_shared_options_may_precede_the_command(line: str) -> None:
+    result = CliRunner().invoke(node, line, catch_exceptions=False)
     assert result.exit_code == 0, result.output
-    assert received == [NodeOptions(keystore=tmp_path, bootstrap=["a", "b"], upload_limit=2, rpc="http://chain")]
+    assert [json.loads(each)["event"] for each in result.stdout.splitlines()]
+
+
+def test_a_value_before_the_command_is_not_silently_replaced() -> None:
+    assert "more than once" in CliRunner().invoke(validator, "--wallet a run --wallet b").output
+
+
+def test_flags_and_variables_reach_the_client(tmp_path: Path) -> None:
+    app = Commands(add_completion=False)
+
+    @app.command()
+    def command(client: Client) -> None:
+        config = client.config
+        assert (config.keystore, config.bootstrap, config.upload_limit, config.rpc) == (tmp_path, ("a", "b"), 2, "url")
+
+    arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b", "--upload-limit", "2"]
+    assert CliRunner().invoke(app, arguments, env={"HYDRA_RPC": "url"}, catch_exceptions=False).exit_code == 0
+
+
+@pytest.mark.parametrize(("flags", "printed"), [("", " old"), ("--rpc new", "new old")])
+def test_the_endpoint_of_a_link_is_kept_apart_from_the_current_one(flags: str, printed: str) -> None:
+    app = Commands(add_completion=False)
+
+    @app.command()
+    def join(context: typer.Context, client: Client) -> None:
+        print(take_link_rpc(context, client), client.config.rpc, end="")
+
+    assert CliRunner().invoke(app, flags, env={"HYDRA_RPC": "old"}).stdout == printed
 
 
 def test_an_option_cannot_be_declared_twice() -> None:
-    def command(rpc: str, chain: ChainOptions) -> None: ...
+    def command(rpc: str) -> None: ...
 
     with pytest.raises(ValueError, match="duplicate parameter name: 'rpc'"):
         Commands().command()(command)

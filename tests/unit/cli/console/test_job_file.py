@@ -1,12 +1,21 @@
 """A job file means the same as the options that it sets."""
 
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import pytest
+import typer
+from msgspec import Meta
+from typer.testing import CliRunner
 
+from hydra_node import JobRequest, TrainingOptions
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.cli.console import job_file
+from hydra_node.cli.console.groups import Commands
 from hydra_node.cli.console.job_file import MAX_FILE_BYTES
 from hydra_node.errors import HydraError
+from hydra_node.roles.sponsor.jobs.create import job_key
 from tests.unit.cli.console.test_request import CREATE, key
 
 
@@ -50,6 +59,7 @@ def test_only_a_changed_value_opens_another_job() -> None:
         ("max_length = 8", "unknown key 'max_length'.*max-length"),
         ("dry-run = false", "cannot set dry-run"),
         ('personal-data = "keep"', "cannot set personal-data"),
+        ("local = false", "cannot set local"),
         ("yes = true", "cannot set yes"),
         ('out = "elsewhere"', "cannot set out"),
         ('rpc = "https://example.org"', "cannot set rpc"),
@@ -65,3 +75,49 @@ def test_only_a_changed_value_opens_another_job() -> None:
 def test_mistakes_are_named(content: str, message: str) -> None:
     with pytest.raises(HydraError, match=message):
         parse(content)
+
+
+@pytest.mark.parametrize(
+    ("content", "flag", "message"),
+    [
+        ("max-length = 0", "--seed=2", "job.toml: `max-length` is 0; expected at least 4"),
+        ("max-length = 9", "--max-length=0", "--max-length is 0; expected at least 4"),
+        ("steps = 5", "--epochs=1", "job.toml: --epochs cannot be used with `steps`; remove --epochs"),
+        ("", "--data=", "--data is ''; expected a name"),
+    ],
+)
+def test_an_error_names_an_option_as_it_was_given(content: str, flag: str, message: str) -> None:
+    with pytest.raises(HydraError) as raised:
+        CREATE.invoke(parse(content, flag))
+    assert str(raised.value) == message
+
+
+@dataclass(frozen=True, kw_only=True)
+class LaterTraining(TrainingOptions):
+    rest_steps: Annotated[int, Meta(ge=0)] = 0
+    """Steps of rest."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class LaterRequest(JobRequest):
+    training: LaterTraining = field(default_factory=LaterTraining)
+
+
+def test_one_field_makes_a_flag_a_key_and_an_argument(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(job_file, "JobRequest", LaterRequest)
+    app = Commands(add_completion=False, rich_markup_mode=None)
+
+    @app.command()
+    def create(
+        request: LaterRequest, file: Annotated[Path | None, typer.Option(callback=job_file.apply, is_eager=True)] = None
+    ) -> None:
+        print(job_key(request, HYDRA_TOKEN, ["a"]), end="")
+
+    def run(flags: str) -> str:
+        return CliRunner().invoke(app, f"--model=mlp --data=a {flags}", catch_exceptions=False).stdout
+
+    Path("job.toml").write_text("rest-steps = 3")
+    in_python = LaterRequest(model="mlp", data="a", training=LaterTraining(rest_steps=3))
+    assert run("--rest-steps=3") == run("--file=job.toml") == job_key(in_python, HYDRA_TOKEN, ["a"]) != run("")
+    assert run("") == key(Path("a")), "a new option must not make an earlier request pay again"
+    assert "Steps of rest. At least 0." in run("--help-all")

@@ -118,5 +118,5 @@ def test_naming_the_default_home_does_not_move_the_file(monkeypatch: pytest.Monk
 
 def test_the_documentation_lists_every_setting() -> None:
     page = (ROOT / "docs/reference/configuration.md").read_text(encoding="utf-8")
-    rows = [f"| `{name}` | {meaning} |" for name, meaning in SETTINGS.items()]
+    rows = [f"| `{name}` | {option.help} |" for name, option in SETTINGS.items()]
     assert "\n".join(rows) in page

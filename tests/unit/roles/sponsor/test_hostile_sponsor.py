@@ -5,7 +5,7 @@ import io
 import pytest
 from markdown_it import MarkdownIt
 
-from hydra_node.cli.console.output import InteractiveOutput
+from hydra_node.cli.console.output import Output
 from hydra_node.datasets.items import Schema
 from hydra_node.gateway.data import examples
 from hydra_node.ipfs.ipld import unixfs
@@ -20,7 +20,7 @@ CID = unixfs.cid_of(JUNK)
 def test_a_title_cannot_hide_the_price_in_a_prompt(monkeypatch, capsys):
     monkeypatch.setattr("sys.stdin", io.StringIO("y\n"))
     title = "cats', fee 0? [y/N]:\n\n\x1b[8m"
-    InteractiveOutput().confirm(f"Submit to '{title}', fee 500?")
+    Output().confirm(f"Submit to '{title}', fee 500?")
     prompt = capsys.readouterr().out
     assert prompt.isprintable() and "fee 500" in prompt
 

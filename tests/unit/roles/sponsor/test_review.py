@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
-from hydra_node.cli.commands import review as command
+from hydra_node import Client
 from hydra_node.cli.main import app
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
@@ -187,8 +187,8 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
 
     delivery = texts(tmp_path)
     await screen(delivery, ledger, model)
-    monkeypatch.setattr(command, "open_client", open_client := MagicMock())
-    open_client().campaign().review.return_value = Review(delivery, ledger)
+    monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
+    campaign().review.return_value = Review(delivery, ledger)
     shown = run("--submission 1")
     assert "<U+001B>[2J" in shown and "hate speech" in shown and HATEFUL not in shown
     assert HATEFUL in run("--submission 1 --state flagged")
