@@ -28,7 +28,7 @@ from harness.data import UNKNOWN_DIGEST
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import Contribution
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.planner import POLICIES
 from hydra_node.compute.data.feeds import Feed
@@ -136,7 +136,9 @@ async def train(place: int, folder: str, bootstrap: str, runs: list[dict[str, An
             workload = build(FlatModel.of(program), samples, host.peer_id, options=throttle, observer=reports.append)
             with workload:
                 swarm = hashlib.sha256(f"run {number}".encode()).digest()
-                members = Options(min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0)
+                members = CollectiveOptions(
+                    min_members=TRAINERS, clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0
+                )
                 await Collective(host.node, host.identity, swarm, workload, members, policy=TRUSTED_PEERS).run(
                     spec.steps
                 )

@@ -78,7 +78,8 @@ from harness.networks import Link, Network, SlowLinks
 from harness.offline import offline_ipfs
 from harness.planning import store_program
 from harness.processes import receive
-from hydra_node.compute.engine.evaluate import evaluate, read_checkpoint
+from harness.single_process import evaluate
+from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.workload import ComputeTiming
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format

@@ -42,6 +42,7 @@ MODE = result.Mode.LOCAL
 
 RANK = 8
 LEARNING_RATE = 1e-4
+RUNTIME_BYTES = 150_000_000  # the memory of Python, NumPy and the compiled kernels in one process
 ADAMW_VECTORS = 2
 UNITS = {"memory": "B", "planned": "B", "planned_trainer": "B", "seconds": "s", "loss": "nats", "operations": ""}
 Figures = dict[str, list[float]]
@@ -102,7 +103,7 @@ def prepare(options: argparse.Namespace, folder: Path) -> tuple[dict[str, int], 
         sep="; ",
         flush=True,
     )
-    fixed_bytes = profiler.RUNTIME_BYTES + plan.nbytes
+    fixed_bytes = RUNTIME_BYTES + plan.nbytes
     figures: Figures = {
         "planned": [fixed_bytes + profiler.vector_bytes(parameters, ADAMW_VECTORS)],
         "planned_trainer": [fixed_bytes + profiler.vector_bytes(parameters)],

@@ -30,7 +30,7 @@ from benchmarks.support.computed_swarm import estimate_step, find_max, heartbeat
 from harness.devices import MEAN_SESSION_SECONDS, MEGABIT, Device, sample_devices
 from harness.virtual_dht import World
 from harness.virtual_swarm import Job, StalledError, Swarm
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 
 MODE = result.Mode.UNPAID
 FULL = (256, 1_000, 10_000)
@@ -89,7 +89,7 @@ def compute(devices: Sequence[Device], job: Job, *, churn: bool = False) -> Cost
     """
     step = estimate_step(devices, job)
     departures = churn * len(devices) * step.seconds / MEAN_SESSION_SECONDS
-    detection = 4 * Options().failure_timeout
+    detection = 4 * CollectiveOptions().failure_timeout
     seconds = step.seconds + min(1.0, departures) * (2 * 2.0 + detection / 2 * min(1.0, detection / step.seconds))
     useful = step.computing / seconds * max(0.0, 1 - 2 * departures / len(devices))
     return Cost(seconds, useful, [size / 1e6 for size in step.sent])
@@ -211,7 +211,7 @@ def limit_rows(seed: int) -> list[result.Row]:
     devices = sample_devices(1000, seed)
     links = sorted(device.up for device in devices)
     limits = {
-        "default max_members": Options().max_members,
+        "default max_members": CollectiveOptions().max_members,
         "heartbeats take half of a median leader's uplink": find_max(
             lambda count: heartbeat_rate(count, leads=True) < links[500] / 2, 100_000
         ),

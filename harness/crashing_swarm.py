@@ -19,7 +19,7 @@ from harness.processes import emit
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.address import PeerAddress
@@ -81,9 +81,9 @@ async def run_member(rank: int, peers: int, megabytes: int, host: str, entry: st
         if entry == "-":
             await asyncio.Event().wait()
         workload = ConstantWorkload(rank, megabytes * ELEMENTS_PER_MB)
-        await Collective(node, identity, b"recovery", workload, Options(min_members=peers), policy=TRUSTED_PEERS).run(
-            10**9
-        )
+        await Collective(
+            node, identity, b"recovery", workload, CollectiveOptions(min_members=peers), policy=TRUSTED_PEERS
+        ).run(10**9)
 
 
 @dataclass

@@ -29,7 +29,7 @@ from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges, digest, genesis
 from hydra_node.allreduce.core.workload import Contribution
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.runtime.send_queue import MIN_BULK_BYTES, RETRANSMIT_SECONDS
 from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat, measure
@@ -198,11 +198,11 @@ class Swarm:
         """Start a machine, which discovers the others."""
         name, job = name_of(len(self.machines)), self._job
         # As in `hydra_node.roles.trainer.session`, for a job that requires all machines.
-        grace = Options().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
+        grace = CollectiveOptions().straggler_factor * job.samples * device.per_sample + job.size / (MIN_LINK_SPEED / 2)
         is_founder = len(self.machines) < self._members
         min_members = self._members if is_founder else self._members + 1  # or it could found a swarm by itself
         # Without history a newcomer needs a snapshot, as it would late in a job.
-        options = Options(min_members=min_members, history_bytes=0, grace=grace)
+        options = CollectiveOptions(min_members=min_members, history_bytes=0, grace=grace)
         member = Member(ScaledContext(name, INCARNATION, SWARM, FakeKeys(name), options, job=job, policy=TRUSTED_PEERS))
         machine = self.machines[name] = Machine(name, device, member, Link(device.up), Link(device.down))
         self.at(

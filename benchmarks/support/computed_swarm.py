@@ -20,7 +20,7 @@ from harness.devices import Device
 from harness.virtual_swarm import INCARNATION, OVERHEAD, SIZE, SWARM, Job, name_of
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import MembershipView, Ranges, StepRecord
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.replication.heartbeats import MAX_MESH
 from hydra_node.allreduce.tensor.sharding import MAX_OWNERS, LinkSpeeds
 
@@ -88,7 +88,7 @@ def find_max(works: Callable[[int], bool], upper: int) -> int:
 def heartbeat_rate(members: int, *, leads: bool) -> float:
     """Return a member's outgoing heartbeat traffic, in bytes per second."""
     peers = members - 1 if leads or members <= MAX_MESH else 1
-    return peers * body(STATUS) / Options().heartbeat_interval
+    return peers * body(STATUS) / CollectiveOptions().heartbeat_interval
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ import numpy as np
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.vectors import Vector
@@ -170,7 +170,7 @@ class RoundWorkload:
         raise AssertionError("unexpected state transfer")
 
 
-async def recorded(vector: Vector, options: Options, host: str, entry: str) -> None:
+async def recorded(vector: Vector, options: CollectiveOptions, host: str, entry: str) -> None:
     async with rendezvous(host, entry) as (node, addresses):
         roster = Roster(tuple(sorted(address.peer_id for address in addresses)))
         collective = Collective(node, node.identity, b"benchmark", RoundWorkload(vector), options, policy=roster)
@@ -201,7 +201,7 @@ def main() -> None:
     if kind == "recorded":
         transport, codec, host, entry = rest
         upload_seconds = vector.nbytes / HOME_LINK_SPEED
-        options = Options(grace=upload_seconds, encrypted=transport == "tls", codec=cast(Any, codec))
+        options = CollectiveOptions(grace=upload_seconds, encrypted=transport == "tls", codec=cast(Any, codec))
         asyncio.run(recorded(vector, options, host, entry))
     else:
         transport, _, host, entry = rest

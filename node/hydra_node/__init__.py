@@ -5,10 +5,16 @@ Use a `Client` to buy or sell data and training, or `Swarm` to train from your o
 
 Each package imports only from those below it:
 
-    cli        the `hydra-node` program and the background node
-    web        the dashboard, and the gateway through which browsers contribute
-    client     the Python API, and the node that serves a wallet's jobs in the background
-    roles      what a sponsor, a contributor and a trainer do
+    cli        the `hydra-node` program
+    dashboard  the web page that shows jobs, campaigns and this machine
+    gateway    the web page through which browsers contribute
+    client     the Python API: `Client` and its handles
+    web        the HTTP server of both pages
+    daemon     the background process that serves and trains for a wallet
+    roles      what a sponsor, a contributor, a trainer and a verifier do
+    session    a wallet's settings, chain connection and peer
+    models     from a model and data to a program and back, without a chain
+    runner     a job on this machine: its sandbox, journal and replay
     swarm      training among peers who trust each other, without a chain
     devnet     local chains for development
     protocol   what roles and validators must agree on: jobs, campaigns and their results
@@ -21,7 +27,7 @@ Each package imports only from those below it:
     chain      wallets, transactions, events and the contracts' bindings
     system     processes, memory and logging
 
-To follow a paid job, read `client.job_creation`, then `roles.trainer`, then `hydra_validator.audit`.
+To follow a paid job, read `roles.sponsor.jobs.create`, then `roles.trainer`, then `hydra_validator.audit`.
 """
 
 import importlib

@@ -38,7 +38,7 @@ from hydra_node.p2p.transport.handshake import make_certificate, server_context
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.join_link import JoinLink
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from tests.support.validator.validators import HYDRA, PASSWORD, World, running_world
 
 
@@ -211,7 +211,7 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
     config = replace(config, home=config.home / "empty", wallet="ann")
     ann = Client(config, password=PASSWORD)
     session = ann.session
-    private: list[object] = [Node(session).folder]
+    private: list[object] = [WalletNode(session).folder]
     with Host(world.chain.rpc_url).serving() as bob, Host(world.chain.rpc_url).serving() as eve:
         for url, own in (("", world.chain.rpc_url), (bob, ""), (eve, "")):
             link = JoinLink(url, world.deployment, ()).encode()
@@ -222,7 +222,7 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
             assert recover_signer(b"a vote", session.signer.sign_message(b"a vote")) == ann.address
             assert Client(Config.load(home=config.home)).session.wallet_names() == {ann.address: "ann"}
             assert JoinLink.parse(ann.invite()).rpc == url
-            private += [ann.address, Node(session).folder, chain_name(session.signer.rpc)]
+            private += [ann.address, WalletNode(session).folder, chain_name(session.signer.rpc)]
     assert len(set(private)) == len(private)
     restored = Config(home=config.home / "new", keystore=session.keystore, rpc=eve)
     assert Client(restored, password=PASSWORD).address == ann.address

@@ -6,7 +6,7 @@ from typing import Any
 from hydra_node.client.client import Client
 from hydra_node.events import Listener, show
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 
 
 def client_on(chain: Any, home: Path, on_event: Listener = show) -> Client:
@@ -16,5 +16,5 @@ def client_on(chain: Any, home: Path, on_event: Listener = show) -> Client:
     return client
 
 
-def node_in(home: Path, **settings: Any) -> Node:
-    return Node(Client(Config(home=home, **settings)).session)
+def node_in(home: Path, **settings: Any) -> WalletNode:
+    return WalletNode(Client(Config(home=home, **settings)).session)

@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.client.client import Client
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from tests.support.commands import PASSWORD, Event, run_in
 from tests.support.paths import ROOT
 
@@ -64,7 +64,7 @@ class WindowsUser:
 
     def kill(self) -> None:
         """Kill every process that uses the wallet's node, and check that nothing is left of them."""
-        node = Node(Client(Config.load(home=self.home)).session)
+        node = WalletNode(Client(Config.load(home=self.home)).session)
         subprocess.run([self.python, "-c", KILL, on_windows(node.folder)], check=True)
 
     @contextmanager

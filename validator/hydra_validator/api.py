@@ -10,7 +10,7 @@ from hydra_node.client.client import Client
 from hydra_node.events import Listener
 from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.roles.participant.account import Amount, confirm_stake
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import extras
 from hydra_node.system.options import Options
@@ -62,7 +62,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
     options = ValidatorOptions(**given)
     extras.require(extras.Extra.VALIDATOR)  # not at the first job, when stake is allocated
     session = client.session
-    node = Node(session)
+    node = WalletNode(session)
     if session.config.announce:
         options.reject_changed("--announce", "no_announce")
     device = _checked(options.device)
@@ -108,7 +108,7 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     chain = client.session.reader
 
     async def check(report: Listener) -> ResultChecked:
-        async with Node(client.session).ephemeral(chain) as host:
+        async with WalletNode(client.session).ephemeral(chain) as host:
             event, opinion = await validator.verify(Services.create(host, chain, report, _checked(device)), job)
         hint = "; peers delete training evidence when appeals end" if opinion is Opinion.UNKNOWN else ""
         checked = ResultChecked(

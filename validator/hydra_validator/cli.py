@@ -30,7 +30,7 @@ from hydra_node.roles.sponsor.campaigns.reference import (
     note_wants,
 )
 from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_validator import api
 from hydra_validator.api import ValidatorOptions
 
@@ -93,7 +93,7 @@ def score(
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         reader = session.reader
         output.report(Busy("waiting for the campaign's reference and models"))
-        dry_run = session.run(lambda _: LocalCampaign.fetch(reader, Node(session), campaign, output.note))
+        dry_run = session.run(lambda _: LocalCampaign.fetch(reader, WalletNode(session), campaign, output.note))
         lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")

@@ -14,7 +14,7 @@ HOME_LINK_SPEED = 625_000
 
 
 @dataclass(frozen=True, slots=True)
-class Options:
+class CollectiveOptions:
     """Membership limits, timeouts and wire format of a swarm.
 
     Attributes:

@@ -420,7 +420,7 @@ class Deadlines:
         """The time at which the attempt is abandoned if a part is missing.
 
         If the links are measured, the slower half of the owners is held to their speeds. A retry moves shards but
-        excludes no contribution, so `Options.grace` protects only the later attempts, and with them liveness.
+        excludes no contribution, so `CollectiveOptions.grace` protects only the later attempts, and with them liveness.
         """
         options = self._options
         half = self._parts_half_at

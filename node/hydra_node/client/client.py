@@ -20,7 +20,7 @@ from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
 from hydra_node.roles.participant.listing import Summary
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.session import Session
 from hydra_node.system import extras
@@ -143,7 +143,7 @@ class Client:
         """What the wallet's node keeps on disk."""
         from hydra_node.client.storage import Storage
 
-        return Storage(Node(self.session).block_store(), self._resolve)
+        return Storage(WalletNode(self.session).block_store(), self._resolve)
 
     # The wallet
 
@@ -326,7 +326,7 @@ class Client:
         require_type("job", job, int | None)
         devices.require_present(device)
         source = training.limit_source(self.config, **limits)
-        folder = Node(self.session).folder / "training"
+        folder = WalletNode(self.session).folder / "training"
         options = TrainerOptions(folder, job, worker=WorkerOptions(device=device), follow=follow)
         if workload is not None:
             options = replace(options, workload=workload)

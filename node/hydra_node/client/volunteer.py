@@ -18,7 +18,7 @@ from hydra_node.events import Busy
 from hydra_node.roles.participant.account import Amount
 from hydra_node.session import config
 from hydra_node.session.limits import Limits
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import processes
 from hydra_node.session.session import Session
 from hydra_node.system import autostart
@@ -114,7 +114,7 @@ class Volunteer:
                 stopped.add(enrolled)
         elif self._is_enrollment_in_use():
             session.note(f"{enrolled} still volunteers; to end that: hydra-node volunteer stop --wallet {enrolled}")
-        if background.stop(Node(session).folder):
+        if background.stop(WalletNode(session).folder):
             stopped.add(session.wallet_name)
         for wallet in sorted(stopped):
             background.warn_unattended(session, wallet)
@@ -201,7 +201,7 @@ class Volunteer:
 
     def status(self) -> VolunteerStatus:
         """Return what the node and the trainers are doing. This needs neither a password nor the chain."""
-        folder = Node(self._session).folder
+        folder = WalletNode(self._session).folder
         live = processes(folder).values()
         serving = next((each for each in live if each.address), None)
         return VolunteerStatus(
@@ -220,7 +220,7 @@ class Volunteer:
         from hydra_node.daemon.duties import DutyList
 
         session = self._session
-        pending = DutyList(Node(session).folder, session.reader, session.address).pending()
+        pending = DutyList(WalletNode(session).folder, session.reader, session.address).pending()
         return [f"{duty.role} of job {duty.job}" for duty in pending]
 
     def earnings(self) -> list[Earning]:

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import Password, read_password, withhold_from_descendants
 from hydra_node.daemon import LOG_FILE, background, folder_of, pause, saved_password
-from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
+from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.limits import LimitSource, apply_priority
@@ -34,7 +34,7 @@ from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.errors import DirectoryBusyError
 from hydra_node.session.config import STANDARD_INPUT, Config, current
 from hydra_node.session.limits import Limits
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
@@ -61,7 +61,7 @@ class Service:
             file = password_file or Config.load(home=self.home).password_file
             password = read_password(file) if file else saved_password.load(self.enrollment.keyring_entry)
         except HydraError as error:  # trying again could open the keyring's dialog over and over
-            self._publish(State.STOPPED, str(error))
+            self._publish(TrainerState.STOPPED, str(error))
             return
         while True:
             with contextlib.ExitStack() as running:
@@ -85,10 +85,10 @@ class Service:
         if reader.escrow.address != enrollment.escrow:  # a link joined since must not spend this wallet's ether
             raise HydraError("the settings now name another network", remedy="run: hydra-node volunteer start")
         session.unlock()  # a daemon with an outdated password must not replace one that can reveal data
-        node = Node(session)
+        node = WalletNode(session)
         background.stop(node.folder, lambda each: each.until_idle)
         if not enrollment.trains:
-            self._publish(State.STOPPED, NOT_RUNNING)  # in place of an earlier failure
+            self._publish(TrainerState.STOPPED, NOT_RUNNING)  # in place of an earlier failure
             return running.enter_context(background.serve(session))
 
         from hydra_node.daemon import training  # a daemon that only serves is spared the trainer's libraries
@@ -126,14 +126,14 @@ class Service:
             noted.touch()
 
     def _wait_after(self, error: Exception) -> None:
-        self._publish(State.WAITING if self.enrollment.trains else State.STOPPED, str(error))
+        self._publish(TrainerState.WAITING if self.enrollment.trains else TrainerState.STOPPED, str(error))
         try:
             _wait_to_retry()
         except KeyboardInterrupt:
-            self._publish(State.STOPPED, NOT_RUNNING)
+            self._publish(TrainerState.STOPPED, NOT_RUNNING)
             raise
 
-    def _publish(self, state: State, detail: str) -> None:
+    def _publish(self, state: TrainerState, detail: str) -> None:
         _log.info("%s: %s", state, detail)
         report = Activity.starting(self.home, self.enrollment.wallet, folder_of(self.home))
         publish(self.home, replace(report, state=state, detail=detail))
@@ -184,7 +184,7 @@ def _run_enrolled(home: Path, password_file: Path | None) -> None:
 def _open_session(config: Config, report: Listener, password: Password | None) -> Session:
     """Return a session that declines every question, and log to its node's data directory from now on."""
     session = Session(config, report, lambda _question: False, background, password)
-    log = filesystem.private_directory(Node(session).folder) / LOG_FILE
+    log = filesystem.private_directory(WalletNode(session).folder) / LOG_FILE
     handler = RotatingFileHandler(log, maxBytes=supervisor.MAX_LOG_BYTES, backupCount=1, encoding="utf-8", delay=True)
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", handlers=[handler])
     logging.getLogger("hydra_node").setLevel((current(config.home).get("log") or "info").upper())

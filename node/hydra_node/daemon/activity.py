@@ -25,7 +25,7 @@ MAX_MESSAGE_LENGTH = 500  # it may quote a stranger
 _log = logging.getLogger(__name__)
 
 
-class State(StrEnum):
+class TrainerState(StrEnum):
     """What a trainer is doing."""
 
     STOPPED = auto()
@@ -35,7 +35,7 @@ class State(StrEnum):
     PAUSED = auto()
 
 
-class JobProgress(msgspec.Struct, frozen=True):
+class JobActivity(msgspec.Struct, frozen=True):
     """A job that is at `step` of its `steps`, in which a trainer has computed `samples` for `rate_wei` each."""
 
     steps: int
@@ -61,11 +61,11 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     wallet: str
     pid: int
     folder: str
-    state: State = State.PREPARING
+    state: TrainerState = TrainerState.PREPARING
     detail: str = "starting"
     limits: dict[str, str] | None = None
     disk_limit: float = 0.0
-    jobs: dict[int, JobProgress] = {}
+    jobs: dict[int, JobActivity] = {}
     messages: tuple[tuple[int, str], ...] = ()
 
     @classmethod
@@ -82,7 +82,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         jobs = dict(self.jobs)
         if isinstance(event, events.Joined) and event.job:
             samples = jobs[event.job].samples if event.job in jobs else 0
-            jobs[event.job] = JobProgress(
+            jobs[event.job] = JobActivity(
                 event.steps * event.local_steps, event.local_steps, event.rate_wei, samples=samples
             )
         if isinstance(event, events.Done) and event.job:
@@ -105,20 +105,20 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
         # The time shows whether the swarm has stalled since.
         detail = f"job {step.job} reached step {job.step:,} of {job.steps:,} at {time.strftime('%H:%M')}"
         detail += f", with {share:.0%} of the samples from this machine"
-        return replace(self, state=State.TRAINING, detail=detail, jobs=self.jobs | {step.job: job})
+        return replace(self, state=TrainerState.TRAINING, detail=detail, jobs=self.jobs | {step.job: job})
 
 
-def _state_after(event: Event) -> State | None:
+def _state_after(event: Event) -> TrainerState | None:
     """Return the state that an event begins. Most begin none, such as those about the pay of an earlier job."""
     match event:
         case events.Fetching() | events.Benchmark() | events.FetchingCheckpoint() | Notice(topic=Topic.RESUMED):
-            return State.PREPARING
+            return TrainerState.PREPARING
         case events.Joined() | events.Trained() | events.WorkOmitted():
-            return State.WAITING
+            return TrainerState.WAITING
         case Notice(topic=Topic.WAITING | Topic.PASSED_OVER | Topic.AWAITING_COMMITTEE | Topic.AWAITING_SETTLEMENT):
-            return State.WAITING
+            return TrainerState.WAITING
         case Notice(topic=Topic.PAUSED):
-            return State.PAUSED
+            return TrainerState.PAUSED
     return None
 
 
@@ -143,6 +143,6 @@ def read_all(home: Path) -> list[Activity]:
 def _verified(activity: Activity) -> Activity:
     """Correct the report of a trainer that had no time to say that it stopped."""
     is_alive = any(each.pid == activity.pid for each in processes(Path(activity.folder)).values())
-    if is_alive or activity.state is State.STOPPED:
+    if is_alive or activity.state is TrainerState.STOPPED:
         return activity
-    return replace(activity, state=State.STOPPED, detail="the trainer was killed, or the computer was shut down")
+    return replace(activity, state=TrainerState.STOPPED, detail="the trainer was killed, or the computer was shut down")

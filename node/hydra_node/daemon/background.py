@@ -16,7 +16,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.password import PASSWORD_VARIABLE, Password
 from hydra_node.daemon import folder_of
 from hydra_node.errors import HydraError
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
@@ -45,7 +45,7 @@ def command(home: Path, mode: Mode = Mode.ENROLLED) -> list[str]:
 
 def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor.Child:
     """Start a daemon that outlives this process, without waiting for it. The `password` goes through a pipe."""
-    folder = Node(session).folder
+    folder = WalletNode(session).folder
     config = replace(session.config, wallet=session.wallet_name if password else "", data_dir=folder)
     settings = config.environment()  # not arguments, since the RPC URL may hold an API key
     environment = {name: value for name, value in os.environ.items() if name not in {PASSWORD_VARIABLE, *settings}}
@@ -61,7 +61,7 @@ def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor
 
 def ensure_running(session: Session, mode: Mode = Mode.ON_DEMAND) -> ProcessRecord:
     """Return the wallet's daemon. If there is none, start one and wait until it serves. Raises ProcessFailedError."""
-    find = partial(find_daemon, Node(session).folder)
+    find = partial(find_daemon, WalletNode(session).folder)
     if record := find():
         return record
     password = session.password() if signs(session) else None
@@ -83,7 +83,7 @@ def serve(session: Session, mode: Mode = Mode.SERVE) -> Operation[None]:
     if session.has_network:
         # An on-demand daemon must notice that a devnet has stopped, so it does not wait out an outage.
         client = session.connect(signing=signs(session), daemon=not on_demand)
-    return session.start(partial(Node(session).serve, client, relays=not on_demand, until_idle=on_demand), client)
+    return session.start(partial(WalletNode(session).serve, client, relays=not on_demand, until_idle=on_demand), client)
 
 
 async def perform_duties(
@@ -127,7 +127,7 @@ def warn_unattended(session: Session, wallet: str) -> None:
 @contextlib.contextmanager
 def warning_if_lost(session: Session) -> Iterator[None]:
     """Warn if the block stops the wallet's daemon, and then fails or is interrupted before another one runs."""
-    folder = Node(session).folder
+    folder = WalletNode(session).folder
     earlier = find_daemon(folder)
     try:
         yield

@@ -12,7 +12,7 @@ from cachetools import TTLCache
 from msgspec.structs import replace
 
 from hydra_node.daemon import pause
-from hydra_node.daemon.activity import NOT_RUNNING, Activity, State, publish
+from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.owner_load import Demand, LoadMeter
 from hydra_node.events import Event
@@ -93,7 +93,7 @@ class Governor(Availability):
             ending = str(error)
             raise
         finally:
-            self._publish(replace(self._activity, state=State.STOPPED, detail=ending))
+            self._publish(replace(self._activity, state=TrainerState.STOPPED, detail=ending))
 
     def _check(self) -> Limits:
         try:
@@ -108,10 +108,10 @@ class Governor(Availability):
         self._pause_reason = str(asked or restricted or self._owner_demand())
 
         report = replace(self._activity, limits=self._limits.describe(), disk_limit=self._disk_limit())
-        if self._pause_reason and report.state is State.TRAINING:
+        if self._pause_reason and report.state is TrainerState.TRAINING:
             report = replace(report, detail=f"finishing a step before it pauses, because {self._pause_reason}")
         elif self._pause_reason:
-            report = replace(report, state=State.PAUSED, detail=self._pause_reason)
+            report = replace(report, state=TrainerState.PAUSED, detail=self._pause_reason)
         self._publish(report)
         return self._limits
 
@@ -130,6 +130,6 @@ class Governor(Availability):
     def _publish(self, report: Activity) -> None:
         with self._publishing:
             # The thread of a canceled check may get here after the last report.
-            if report != self._published and self._published.state is not State.STOPPED:
+            if report != self._published and self._published.state is not TrainerState.STOPPED:
                 publish(self._source.home, report)
                 self._published = report

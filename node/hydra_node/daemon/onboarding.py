@@ -18,7 +18,7 @@ from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
 from hydra_node.roles.participant.account import Amount, positive_amount
-from hydra_node.session.node import CANNOT_SIGN, Node, served_by
+from hydra_node.session.node import CANNOT_SIGN, WalletNode, served_by
 from hydra_node.session.registry import Rank, find_daemon, processes
 from hydra_node.session.session import Session
 from hydra_node.system.sandbox import confinement
@@ -46,7 +46,7 @@ def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_
 
     pid = background.enrolled_pid(home)
     _require_no_other_trainer(session, pid)
-    _require_same_duties(Node(session), served_by(session.reader) | {"account": session.address})
+    _require_same_duties(WalletNode(session), served_by(session.reader) | {"account": session.address})
     staked = _stake(session, stake)
 
     earlier = Enrollment.load(home)
@@ -60,7 +60,7 @@ def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_
         session.report(Busy("starting the trainer"))
         with background.warning_if_lost(session):
             background.stop(folder_of(home))
-            background.stop(Node(session).folder, lambda each: each.rank is Rank.SERVICE)
+            background.stop(WalletNode(session).folder, lambda each: each.rank is Rank.SERVICE)
             enrollment.save(home)
             pid = _launch(session, password)
 
@@ -74,7 +74,7 @@ def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_
 def start_serving(session: Session) -> int:
     """Replace the wallet's daemon by one that only serves, and return its process ID. See `Volunteer.start`."""
     home = session.config.home
-    node = Node(session)
+    node = WalletNode(session)
     # A wrong password or endpoint must fail before the running daemon is stopped.
     if background.signs(session):
         session.given_password = verified_password(session)
@@ -197,13 +197,13 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
 
 
 def _require_no_other_trainer(session: Session, volunteer: int | None) -> None:
-    for each in processes(Node(session).folder).values():
+    for each in processes(WalletNode(session).folder).values():
         if each.rank is Rank.EXCLUSIVE and each.pid != volunteer:
             remedy = f"choose another --wallet, or run: hydra-node volunteer stop --wallet {session.wallet_name}"
             raise HydraError(f"process {each.pid} already works with this wallet", remedy=remedy)
 
 
-def _require_same_duties(node: Node, serves: dict[str, str]) -> None:
+def _require_same_duties(node: WalletNode, serves: dict[str, str]) -> None:
     """Refuse to replace a daemon by one that `serves` another network or account, and so would drop its duties."""
     running = find_daemon(node.folder)
     if running and not running.serves.items() <= serves.items():
@@ -224,5 +224,7 @@ def _launch(session: Session, password: Password) -> int:
     report = child.wait_until_ready(first_report, background.START_SECONDS)
     if report.limits is None:  # it has failed before it began to apply them
         child.stop()
-        raise HydraError(f"the trainer did not start: {report.detail}", remedy=f"see {Node(session).folder / LOG_FILE}")
+        raise HydraError(
+            f"the trainer did not start: {report.detail}", remedy=f"see {WalletNode(session).folder / LOG_FILE}"
+        )
     return report.pid

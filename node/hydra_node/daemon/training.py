@@ -25,7 +25,7 @@ from hydra_node.roles.trainer.agent import train
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.config import Config
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
@@ -71,7 +71,7 @@ def launch(session: Session, client: ChainClient, options: TrainerOptions, limit
     """Take the wallet's node over, and start a trainer whose stake the user has agreed to."""
 
     async def work(report: Listener) -> None:
-        async with Node(session).exclusive(client, TRAINER_PEER, keys=True) as (host, me):
+        async with WalletNode(session).exclusive(client, TRAINER_PEER, keys=True) as (host, me):
             report(TrainerStarted(f"peer {host.peer_id} at {host.address}", str(host.peer_id)))
             await train_within(limits, host, client, options, wallet=session.wallet_name, me=me, report=report)
 

@@ -18,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import DashboardStarted, Listener
 from hydra_node.p2p.host import parse_listen
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.system import terminal
 from hydra_node.system.spelling import api_function
@@ -51,7 +51,7 @@ def run_dashboard(
 
     async def serve(report: Listener) -> None:
         async with contextlib.AsyncExitStack() as stack:
-            host, _ = await stack.enter_async_context(Node(session).exclusive(chain))
+            host, _ = await stack.enter_async_context(WalletNode(session).exclusive(chain))
             chain.rpc.outages.patience = RETRY_SECONDS  # from now on, the page shows an outage and asks again
             watcher = Watcher(chain, host.ipfs, wallets, home)
             stack.callback(watcher.close)

@@ -22,7 +22,7 @@ class _Serving(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Service:
+class DevnetService:
     """A daemon that runs `python -m ARGUMENTS --listen HOST:PORT` and reports its address in a "serving" event."""
 
     directory: Path
@@ -75,12 +75,12 @@ def environment_for(home: Path) -> dict[str, str]:
     return inherited | {"HYDRA_HOME": str(home)}
 
 
-def peer(directory: Path) -> Service:
+def peer(directory: Path) -> DevnetService:
     """Return the bootstrap peer of the devnet in `directory`. Its address is a multiaddr."""
     start = ("hydra_node", "volunteer", "start", "--no-train", "--foreground")
-    return Service(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
+    return DevnetService(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
 
 
-def proxy(directory: Path) -> Service:
+def proxy(directory: Path) -> DevnetService:
     """Return the proxy of the devnet in `directory`. Its address is a URL."""
-    return Service(directory, "proxy", ("hydra_node.devnet.proxy", str(directory)))
+    return DevnetService(directory, "proxy", ("hydra_node.devnet.proxy", str(directory)))

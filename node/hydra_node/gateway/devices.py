@@ -11,7 +11,7 @@ from hydra_node.gateway.pay.invitations import Invitation
 from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.server import is_loopback
 from hydra_node.roles.participant.account import Amount, positive_amount
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import pluralize
 
@@ -65,7 +65,7 @@ class GatewayDevices:
 
     @contextlib.contextmanager
     def _transaction(self) -> Iterator[sqlite3.Connection]:
-        path = ledger_path(self._session.reader, Node(self._session).folder)
+        path = ledger_path(self._session.reader, WalletNode(self._session).folder)
         with PayoutBook.opened(path if path.exists() else None) as ledger, ledger.transaction() as db:
             invitations.page_url(db)  # or a mistyped wallet would seem to have no invitations
             yield db

@@ -31,7 +31,7 @@ from hydra_node.roles.participant.account import Amount, confirm_stake, positive
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.trainer.agent import BannedError
 from hydra_node.roles.trainer.options import TrainerOptions
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
 from hydra_node.system.options import Flag, Options
@@ -98,7 +98,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
     session = client.session
-    node = Node(session)
+    node = WalletNode(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
     for number in options.campaigns:

@@ -1,5 +1,5 @@
-"""The participants that a user runs: `sponsor`, `contributor` and `trainer`.
+"""The participants that a user runs: `sponsor`, `contributor`, `trainer` and `verifier`.
 
-Start with `Trainer.run` in `trainer/agent.py`. Validators are in the package `hydra_validator`. A role may import
-`protocol` and the layers below it. It reports events through a callback, and leaves printing to `cli`.
+Start with `Trainer.run` in `trainer/agent.py`. Validators are in the package `hydra_validator`. Roles do not import
+each other: `participant` has what they share. They report events through a callback, and leave printing to `cli`.
 """

@@ -25,7 +25,7 @@ from hydra_node.roles.participant.account import require_tokens
 from hydra_node.runner import accusations, verification
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, VerifiedState
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
@@ -66,7 +66,7 @@ class JobVerification:
         may_accuse: Whether the user has agreed to a bond.
     """
 
-    node: Node
+    node: WalletNode
     client: ChainClient
     number: int
     report: Listener
@@ -252,6 +252,6 @@ def verify_job(session: Session, number: int, first: int, stop: int | None, *, a
         session.confirm(f"If a step is false, stake {shown} as a bond and accuse it?")
 
     async def replay(report: Listener) -> bool:
-        return await JobVerification(Node(session), client, number, report, threads, accuse).run(first, stop)
+        return await JobVerification(WalletNode(session), client, number, report, threads, accuse).run(first, stop)
 
     return session.run(replay)

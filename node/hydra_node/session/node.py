@@ -38,7 +38,7 @@ CANNOT_SIGN = "without a wallet and a network, it neither reveals data nor claim
 
 
 @dataclass(frozen=True)
-class Node:
+class WalletNode:
     """The node of a session's wallet. A method that is given a chain `client` also discovers peers on chain."""
 
     session: Session
@@ -179,8 +179,8 @@ class Node:
         unlocked = client is not None and client.sender is not None
         return register(self.folder, rank, unlocked=unlocked, **served_by(client))
 
-    def _with(self, **settings: Any) -> Node:
-        return Node(replace(self.session, config=replace(self.session.config, **settings)))
+    def _with(self, **settings: Any) -> WalletNode:
+        return WalletNode(replace(self.session, config=replace(self.session.config, **settings)))
 
     @contextlib.asynccontextmanager
     async def _peer(

@@ -16,7 +16,7 @@ import numpy as np
 from blake3 import blake3
 
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
@@ -106,7 +106,7 @@ class NetworkThread:
         # A member that knows of peers must wait for one, or it would start alone before discovering them.
         members = max(job.min_trainers, 2 if known_hosts else 1)
         # Clipping contributions protects against liars, but would change the gradient of members that trust each other.
-        self._options = Options(min_members=members, codec=job.codec, clip_slack=0)
+        self._options = CollectiveOptions(min_members=members, codec=job.codec, clip_slack=0)
         self._until = 1 + job.all_reduces  # step 0 broadcasts the initial parameters
         self._started: Future[None] = Future()
         self._ready: Future[tuple[LoopWorkload, Setup]] = Future()

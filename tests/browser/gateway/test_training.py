@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Browser, BrowserContext, Page, async_playwright, expect
 
+from harness.single_process import accuracy, train_single
 from hydra_node.chain.bindings.events import TrainerBanned
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import accuracy, read_checkpoint
+from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.gateway.server import STATIC
 from hydra_node.protocol.jobs.job import final_checkpoint
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, require_browser

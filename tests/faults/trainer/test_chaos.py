@@ -10,18 +10,17 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.single_process import accuracy, train_single
 from hydra_node.allreduce.core import record as records
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.compute.data.sampler_state import SamplerState
-from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import accuracy
 from hydra_node.compute.spec import AdamWSpec, TrainingSpec
-from hydra_node.protocol.jobs.job import load
 from hydra_node.runner.journal import Journal
 from tests.support.chain.history import wait_for_event
 from tests.support.data import mnist
 from tests.support.seeds import SEED
 from tests.support.training.chaos import Trainer, faults
+from tests.support.training.loading import load
 from tests.support.training.programs import mlp_program, publish, with_spec
 from tests.support.training.trainers import FIRST_TRAINER, VALIDATOR, World, is_
 

@@ -12,7 +12,7 @@ import pytest
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import CodecName, Options
+from hydra_node.allreduce.options import CodecName, CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.identity import Identity
@@ -49,7 +49,9 @@ class Constant:
 
 async def peak(codec: CodecName, folder: Path) -> float:
     """Return the peak memory per member, in vectors, excluding contributions."""
-    options = Options(min_members=MEMBERS, codec=codec, history_bytes=0, failure_timeout=60.0, min_timeout=60.0)
+    options = CollectiveOptions(
+        min_members=MEMBERS, codec=codec, history_bytes=0, failure_timeout=60.0, min_timeout=60.0
+    )
     vector = np.random.default_rng(1).standard_normal(SIZE).astype("<f4")
     async with contextlib.AsyncExitStack() as stack:
         nodes: list[PeerNode] = []

@@ -10,14 +10,14 @@ import pytest
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 
-ALONE = Options(min_members=1)
+ALONE = CollectiveOptions(min_members=1)
 
 
 class Counting:
@@ -88,7 +88,7 @@ async def test_member_continues_alone_when_the_other_leaves(leaver: int, monkeyp
     ):
         pairs = zip((first, second), keys, strict=True)
         members = [
-            Collective(node, key, b"job", Leaving(), Options(min_members=2), policy=TRUSTED_PEERS)
+            Collective(node, key, b"job", Leaving(), CollectiveOptions(min_members=2), policy=TRUSTED_PEERS)
             for node, key in pairs
         ]
         await asyncio.wait_for(asyncio.gather(*(member.run(10**6) for member in members)), 30)

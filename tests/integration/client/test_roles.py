@@ -22,7 +22,7 @@ from hydra_node.daemon import background
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
 from hydra_node.roles.sponsor.campaigns import names
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_validator.events import ValidatorStarted
 from tests.support.chain.committee import skip_time
@@ -68,7 +68,7 @@ def test_a_node_of_another_chain_or_wallet_is_not_relied_on(homes: list[Path], t
     Client(Config(home=homes[0])).devnet.up(port=0)
     ada, ben = funded(homes[0], "ada"), funded(homes[0], "ben")
     other = Client(Config(home=homes[1])).devnet.up(port=0, user=ada.address)
-    node = Node(ada.session)
+    node = WalletNode(ada.session)
     ada.volunteer.start(train=False)
     wanted = CampaignRequest(reference=save(tmp_path / "clean.npz", 0, 100), reward=100)
     elsewhere = replace(ada.config, rpc=other.rpc, deployment=other.deployment, bootstrap=[str(other.peer)])

@@ -16,7 +16,7 @@ from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnosis
 from hydra_node.session import config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system import priority, supervisor
 from tests.support.commands import PASSWORD, run_in, save
@@ -187,7 +187,7 @@ def test_one_daemon_changes_its_mode_and_trains_only_when_asked(operator: Client
     volunteer, session = client.volunteer, client.session
 
     def is_alone(pid: int, *, trains: bool) -> bool:
-        ranks = {each.rank for each in processes(Node(session).folder).values()}
+        ranks = {each.rank for each in processes(WalletNode(session).folder).values()}
         status = volunteer.status()
         return status.processes == [pid] and status.unlocked and (Rank.EXCLUSIVE in ranks) == trains
 

@@ -25,12 +25,13 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import rendezvous
-from hydra_node.protocol.jobs.job import load, pin_model
+from hydra_node.protocol.jobs.job import pin_model
 from hydra_node.protocol.settlements import ResultUnavailableError
 from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.ipfs.server import serving
 from tests.support.submissions import prepare
+from tests.support.training.loading import load
 from tests.support.validator.audited_job import audited_job
 from tests.support.validator.campaigns import BUDGET, open_campaign
 from tests.support.validator.coalition import coalition

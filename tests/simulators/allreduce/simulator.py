@@ -28,7 +28,7 @@ from hydra_node.allreduce.core.record import MembershipView, Ranges
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.errors import MalformedMessageError
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
@@ -90,12 +90,14 @@ class Simulator:
     """Whether members restart from a checkpoint."""
     checkpoint_steps = CHECKPOINT_STEPS
 
-    def __init__(self, schedule: Schedule, member_class: type[Member] = Member, options: Options | None = None) -> None:
+    def __init__(
+        self, schedule: Schedule, member_class: type[Member] = Member, options: CollectiveOptions | None = None
+    ) -> None:
         self.schedule = schedule
         gone = sum(crash.restart_after is None for crash in schedule.crashes)
         # With two thirds of all peers, two genesis views can never both have a quorum.
         required = max(schedule.peers - gone, math.ceil(2 * (schedule.peers + schedule.late) / 3))
-        self.options = options or Options(min_members=required, codec=schedule.codec, grace=schedule.grace)
+        self.options = options or CollectiveOptions(min_members=required, codec=schedule.codec, grace=schedule.grace)
         self._codec = CODECS[self.options.codec]
         self.now = 0.0
         self.byzantine: set[str] = set()
@@ -386,6 +388,6 @@ class Simulator:
         return f"peer{index:02d}"
 
 
-def run(schedule: Schedule, member_class: type[Member] = Member, options: Options | None = None) -> Report:
+def run(schedule: Schedule, member_class: type[Member] = Member, options: CollectiveOptions | None = None) -> Report:
     """Simulate a schedule, or raise InvariantViolationError."""
     return Simulator(schedule, member_class, options).run()

@@ -17,7 +17,7 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, count_samples
 from hydra_node.allreduce.core.workload import CommittedStep, Contribution
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.allreduce.tensor.vectors import DTYPE, Vector, from_bytes, raw
@@ -28,7 +28,9 @@ from tests.simulators.jobs.arithmetic import CLIP_SLACK, INITIAL_STATE, State
 from tests.simulators.jobs.chain import swarm_id
 from tests.simulators.jobs.world import Claim, Journal, Node, StoredStep, World
 
-OPTIONS = Options(heartbeat_interval=1.0, failure_timeout=2.5, grace=1.0, clip_slack=CLIP_SLACK, history_bytes=8 * SIZE)
+OPTIONS = CollectiveOptions(
+    heartbeat_interval=1.0, failure_timeout=2.5, grace=1.0, clip_slack=CLIP_SLACK, history_bytes=8 * SIZE
+)
 CODEC = CODECS[OPTIONS.codec]
 LATENCY_SECONDS = (0.005, 0.05)
 GRADIENT_SECONDS = (0.1, 0.8)

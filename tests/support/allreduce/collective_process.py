@@ -17,7 +17,7 @@ import numpy as np
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, CommittedStep, Contribution
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.batching.telemetry import Telemetry
@@ -102,7 +102,7 @@ async def main() -> None:
             await asyncio.Event().wait()
         workload = LeastSquares(float(seconds))
         collective = Collective(
-            node, identity, b"integration", workload, Options(min_members=int(members)), policy=TRUSTED_PEERS
+            node, identity, b"integration", workload, CollectiveOptions(min_members=int(members)), policy=TRUSTED_PEERS
         )
         await collective.run(int(steps))
         used = {"peak_mb": peak_mb(), "cpu": time.process_time()}

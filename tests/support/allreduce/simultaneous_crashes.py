@@ -3,7 +3,7 @@
 import random
 from functools import partial
 
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Simulator
 
@@ -17,7 +17,7 @@ class SimultaneousCrashes(Simulator):
     def __init__(
         self,
         schedule: Schedule,
-        options: Options,
+        options: CollectiveOptions,
         victims: tuple[int, ...],
         restart_after: float | None = None,
         at: float = 1.0,
@@ -39,7 +39,7 @@ class SimultaneousCrashes(Simulator):
 class CrashWaves(SimultaneousCrashes):
     """Repeatedly crashes and restarts several members, often all of them."""
 
-    def __init__(self, schedule: Schedule, options: Options) -> None:
+    def __init__(self, schedule: Schedule, options: CollectiveOptions) -> None:
         super().__init__(schedule, options, ())
         rng = random.Random(schedule.seed)
         for _ in range(rng.randint(1, 4)):

@@ -10,7 +10,7 @@ from typing import Any
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.workload import CommittedStep
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.compute.engine.metrics import step_metrics
 from hydra_node.compute.engine.model import FlatModel
@@ -57,7 +57,7 @@ async def main(options: dict[str, Any]) -> None:
             FlatModel.of(program), samples, host.peer_id, options=worker, observer=observe
         ) as workload:
             workload.on_applied = record
-            members = Options(
+            members = CollectiveOptions(
                 min_members=options["members"], clip_slack=spec.clip, min_timeout=60.0, failure_timeout=60.0
             )
             await Collective(host.node, host.identity, swarm, workload, members, policy=TRUSTED_PEERS).run(spec.steps)

@@ -31,7 +31,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.head import Head, head_of
-from hydra_node.protocol.jobs.job import TrainingJob, load
+from hydra_node.protocol.jobs.job import TrainingJob
 from hydra_node.protocol.jobs.rendezvous import discover_peers
 from hydra_node.protocol.jobs.segments import SignedStep
 from hydra_node.roles.trainer.agent import BannedError, train
@@ -44,6 +44,7 @@ from tests.support.chain.committee import skip_time
 from tests.support.items import from_arrays
 from tests.support.progress import stall_timeout
 from tests.support.training.cheats import cheating_collective
+from tests.support.training.loading import load
 from tests.support.training.programs import mlp_program, publish, spec_of
 from tests.support.validator.agents import Agent
 from tests.support.validator.scripted_swarm import FIELDS

@@ -17,7 +17,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Commitment, MembershipView, Record, StepRecord, ViewRecord
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.reduction import sum_messages
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import CODECS, measure
@@ -67,7 +67,7 @@ class HostileView:
                 1,
                 SWARM,
                 IdentityKeys(MEMBERS[2]),
-                Options(),
+                CollectiveOptions(),
                 policy=Roster(PEERS),
                 constraints=self.workload.constraints,
                 state_digest=start.digest(),

@@ -23,7 +23,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import reduce_shard
 from hydra_node.allreduce.tensor.codec import CODECS, measure
 from hydra_node.compute.data.samples import Samples
@@ -134,7 +134,7 @@ class VirtualSwarm:
                     1,
                     SWARM,
                     SharedKeys(key),
-                    Options(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec),
+                    CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec),
                     until=spec.steps,
                     policy=self.roster,
                     constraints=workload.constraints,

@@ -13,7 +13,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.events import Action, Contributed, Event, Send, SnapshotTaken, Tick
 from hydra_node.allreduce.core.record import Ranges, Record, StepRecord
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.reduction import Reduction, SignedSum, sum_message
 from hydra_node.allreduce.replication.heartbeats import Heartbeats
 from hydra_node.allreduce.tensor.codec import measure
@@ -46,7 +46,7 @@ class UnvalidatedSlot(Slot):
 
 def simulator_with(proposer: type[Proposer] = Proposer, slot: type[Slot] = Slot, peers: int = 4) -> Simulator:
     kind = type("ByzantineMember", (Member,), {"proposer_class": proposer, "slot_class": slot})
-    return Simulator(Schedule(seed=1, peers=peers, steps=6, limit=60.0), kind, Options(min_members=peers))
+    return Simulator(Schedule(seed=1, peers=peers, steps=6, limit=60.0), kind, CollectiveOptions(min_members=peers))
 
 
 def check_replaced(sim: Simulator) -> None:
@@ -102,7 +102,9 @@ def with_tampering(tamper: Callable[[msg.Message], msg.Message], peers: int = 4,
                 return actions
             return [Send(each.to, tamper(each.message)) if isinstance(each, Send) else each for each in actions]
 
-    sim = Simulator(Schedule(seed=seed, peers=peers, steps=6, limit=60.0), Attacker, Options(min_members=peers))
+    sim = Simulator(
+        Schedule(seed=seed, peers=peers, steps=6, limit=60.0), Attacker, CollectiveOptions(min_members=peers)
+    )
     sim.byzantine.add(OTHER)
     return sim
 
@@ -243,7 +245,7 @@ def test_malformed_snapshot_is_refetched_from_another_donor() -> None:
     for seed in range(6):
         crash = Crash(3, 60, False, 1.0)
         schedule = Schedule(seed=seed, peers=4, steps=40, crashes=(crash,), limit=60.0)
-        sim = Simulator(schedule, Behind, Options(min_members=4, history_bytes=0))
+        sim = Simulator(schedule, Behind, CollectiveOptions(min_members=4, history_bytes=0))
         sim.byzantine.add(OTHER)
         finish(sim, steps=40)
 
@@ -285,7 +287,7 @@ def test_donor_that_fails_to_deliver_is_replaced(tamper: str) -> None:
 
     for seed in range(8):
         schedule = Schedule(seed=seed, peers=4, steps=40, crashes=(Crash(3, 60, False, 1.0),), limit=90.0)
-        sim = Simulator(schedule, Offering, Options(min_members=4, history_bytes=0))
+        sim = Simulator(schedule, Offering, CollectiveOptions(min_members=4, history_bytes=0))
         sim.byzantine.add(OTHER)
         assert sim.run().steps == 40
 

@@ -14,7 +14,7 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context, SignedContribution
 from hydra_node.allreduce.core.record import Range, StepRecord
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor.codec import measure
 from tests.simulators.allreduce.invariants import SIZE
 from tests.simulators.allreduce.schedule import Schedule
@@ -48,7 +48,7 @@ class Tampering(Member):
 def commit(kind: type[Member], peers: int, byzantine: set[str], seed: int = 1) -> tuple[list[StepRecord], float]:
     """Return the committed steps and the duration of a job."""
     schedule = Schedule(seed=seed, peers=peers, steps=STEPS, limit=200.0)
-    sim = Simulator(schedule, kind, Options(min_members=peers, grace=GRACE))
+    sim = Simulator(schedule, kind, CollectiveOptions(min_members=peers, grace=GRACE))
     sim.byzantine |= byzantine
     with mock.patch.object(sim._invariants, "committed", wraps=sim._invariants.committed) as committed:
         assert sim.run().steps == STEPS

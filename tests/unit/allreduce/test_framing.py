@@ -12,7 +12,7 @@ from hydra_node.allreduce.consensus.slot import Slot
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor import vectors
 from hydra_node.allreduce.tensor.codec import measure
 from tests.simulators.allreduce.schedule import Schedule
@@ -34,7 +34,7 @@ TAMPERING: dict[str, Callable[[StepRecord], dict[str, Any]]] = {
 def committed(**classes: type) -> list[Any]:
     """Return the step entries that an honest member commits."""
     kind = type("Byzantine", (Member,), classes)
-    sim = Simulator(Schedule(seed=1, peers=4, steps=3, limit=60.0), kind, Options(min_members=4))
+    sim = Simulator(Schedule(seed=1, peers=4, steps=3, limit=60.0), kind, CollectiveOptions(min_members=4))
     assert sim.run().steps == 3
     return [each for each in sim.machines["peer01"].member.log.since(0, 10**9) if isinstance(each.record, StepRecord)]
 

@@ -10,12 +10,12 @@ from hydra_node.allreduce.core import log
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.recovery import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Pause, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 
-OPTIONS = Options(min_members=3, history_bytes=0, grace=30.0)
+OPTIONS = CollectiveOptions(min_members=3, history_bytes=0, grace=30.0)
 
 
 class SlowGradients(Simulator):

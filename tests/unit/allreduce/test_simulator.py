@@ -18,7 +18,7 @@ from hydra_node.allreduce.core.log import Log
 from hydra_node.allreduce.core.record import StepRecord, ViewRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.reduction import Reduction
 from hydra_node.allreduce.replication import heartbeats
 from hydra_node.allreduce.replication.replica import Replica
@@ -173,7 +173,7 @@ def test_restarted_member_contributes_again(peers: int, last_incarnation: int) -
         for after in range(1, 60, 7):
             crash = Crash(victim, after, after % 2 == 0, 1.5)
             schedule = Schedule(seed=after, peers=peers, steps=30, crashes=(crash,), limit=60.0, has_roster=False)
-            sim = Simulator(schedule, options=Options(min_members=peers))
+            sim = Simulator(schedule, options=CollectiveOptions(min_members=peers))
             sim.incarnations = itertools.count(last_incarnation + peers, 1000 if last_incarnation == 1000 else -1)
             assert not sim.run().waits
             log = sim.machines[f"peer{1 - victim if peers == 2 else 1:02d}"].member.log
@@ -251,7 +251,9 @@ def test_128_members_survive_a_crash(few_owners: pytest.MonkeyPatch) -> None:
     few_owners.setattr(sharding, "MAX_OWNERS", 32)
     few_owners.setattr(vectors, "MIN_CHUNK", 32)
     crash = Crash(40, 700, False, None)
-    sim = Simulator(Schedule(seed=1, peers=128, steps=3, crashes=(crash,), has_roster=False), options=Options(128))
+    sim = Simulator(
+        Schedule(seed=1, peers=128, steps=3, crashes=(crash,), has_roster=False), options=CollectiveOptions(128)
+    )
     report = sim.run()
     assert report.steps == 3 and report.views == 2 and report.seconds < 10
 
@@ -299,7 +301,7 @@ def test_leaving_member_is_removed_by_a_view_change() -> None:
     assert all(machine.step == 5 and machine.member.done for machine in others)
 
 
-THREE = Options(min_members=3)
+THREE = CollectiveOptions(min_members=3)
 
 
 # injected bugs, one faulty line each

@@ -15,19 +15,21 @@ from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.record import Record, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 
 LEADER, FOLLOWER = "peer00", "peer02"
-PAID = Options(grace=1.0, failure_timeout=2.0)
+PAID = CollectiveOptions(grace=1.0, failure_timeout=2.0)
 COLUMNS = ("contributors", "samples", "clip_factors", "norms", "contribution_digests", "contribution_signatures")
 
 
 class Validated(Simulator):
     """Checks each step that an honest member applies as a validator does. `attacker` runs `member_class`."""
 
-    def __init__(self, schedule: Schedule, attacker: str, member_class: type[Member], options: Options = PAID) -> None:
+    def __init__(
+        self, schedule: Schedule, attacker: str, member_class: type[Member], options: CollectiveOptions = PAID
+    ) -> None:
         def create(context: Context) -> Member:
             return (member_class if context.me == attacker else Member)(context)
 

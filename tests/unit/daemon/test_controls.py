@@ -15,7 +15,7 @@ import pytest
 from hydra_node import Client, Config, HydraError, Limits, Volunteer
 from hydra_node.daemon import activity, governor, saved_password
 from hydra_node.daemon.__main__ import Service
-from hydra_node.daemon.activity import Activity, State
+from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.training import limit_source
@@ -134,7 +134,7 @@ async def test_a_running_trainer_follows_its_owner(
     volunteer.pause()
     with register(tmp_path, Rank.EXCLUSIVE):
         async with asyncio.timeout(30), trainer.governing(applied.put_nowait):
-            assert trainer.current_pause_reason() and volunteer.status().trainers[0].state is State.PAUSED
+            assert trainer.current_pause_reason() and volunteer.status().trainers[0].state is TrainerState.PAUSED
             volunteer.resume()
             await until(lambda _: not trainer.current_pause_reason())
             now = datetime.datetime.now()
@@ -144,12 +144,12 @@ async def test_a_running_trainer_follows_its_owner(
             config.update({"hours": "at night"}, tmp_path)
             await until(lambda _: "keeping the earlier limits" in caplog.text)
             assert (await applied.get()).threads == 3 and trainer.current_pause_reason()
-        assert volunteer.status().trainers[0].state is State.STOPPED
+        assert volunteer.status().trainers[0].state is TrainerState.STOPPED
 
 
 def test_a_killed_trainer_is_shown_as_stopped_and_keeps_its_jobs(tmp_path: Path, volunteer: Volunteer) -> None:
     activity.publish(tmp_path, Activity.starting(tmp_path, "me", tmp_path).after(Joined("", 9, 1, 10**30, job=4)))
-    assert volunteer.status().trainers[0].state is State.STOPPED
+    assert volunteer.status().trainers[0].state is TrainerState.STOPPED
     assert Activity.starting(tmp_path, "me", tmp_path).jobs[4].rate_wei == 10**30
 
 

@@ -24,7 +24,7 @@ from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.participant.documents import fetch_policy
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_validator.campaign.sandboxed import load_models, load_reference
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.rule import ORDINARY
@@ -60,7 +60,7 @@ class LocalCampaign:
         return cls(schema, to_items(table, schema))
 
     @classmethod
-    async def fetch(cls, client: ChainClient, node: Node, campaign: int, report: Report) -> Self:
+    async def fetch(cls, client: ChainClient, node: WalletNode, campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises HydraError, StorageError or UnsupportedModelError."""
         async with node.ephemeral(client) as host:
             policy = await fetch_policy(client, host, campaign)

@@ -61,7 +61,7 @@ class Delay(NamedTuple):
 
 
 class Disputes:
-    """The disputes of one attempt. All open at once, and each of their two transfers may take `Options.grace`.
+    """The disputes of one attempt. All open at once; each of their two transfers may take `CollectiveOptions.grace`.
 
     Attributes:
         suspects: Owners that may have used up the checks with omissions that they then withdrew, to hide others.

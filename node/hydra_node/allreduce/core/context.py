@@ -14,7 +14,7 @@ from hydra_node.allreduce.core.record import Commitment, Ranges
 from hydra_node.allreduce.core.stopwatch import Stopwatch
 from hydra_node.allreduce.core.upload import Upload
 from hydra_node.allreduce.core.workload import UNCONSTRAINED, StepConstraints
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor.codec import CODECS, Piece, VectorFormat
 from hydra_node.allreduce.tensor.sharding import LinkSpeeds
 from hydra_node.batching.telemetry import Telemetry
@@ -44,7 +44,7 @@ class Context:
     incarnation: int  # increases with every restart
     swarm: bytes
     keys: SigningKeys
-    options: Options
+    options: CollectiveOptions
     policy: MembershipPolicy
     until: int | None = None  # the number of steps to run
     is_banned: Callable[[str], bool] = lambda peer: False

@@ -15,7 +15,8 @@ class FailureDetector:
     """Maintains `context.down`: members that timed out or restarted.
 
     The timeout adapts to observed gaps: three heartbeat intervals on an idle machine, more under load, and at most
-    `failure_timeout` (but see `Options.grace`). `wake_at` is the next deadline and `now` the time of the latest event.
+    `failure_timeout` (but see `CollectiveOptions.grace`). `wake_at` is the next deadline and `now` the time of
+    the latest event.
     """
 
     def __init__(self, context: Context) -> None:

@@ -25,7 +25,7 @@ from hydra_node.allreduce.core.events import RequestSnapshot
 from hydra_node.allreduce.core.log import CommitPoint, Entry, Log
 from hydra_node.allreduce.core.record import ViewRecord
 from hydra_node.allreduce.errors import CollectiveError
-from hydra_node.allreduce.options import HOME_LINK_SPEED, Options
+from hydra_node.allreduce.options import HOME_LINK_SPEED, CollectiveOptions
 
 log = logging.getLogger(__name__)
 
@@ -221,7 +221,7 @@ class _Downloading:
 class _RetryTimer:
     """Limits how long one donor may take. Each request gets twice the time of the one before."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: CollectiveOptions) -> None:
         self._grace = options.grace
         self._timeout = self._min_timeout = SNAPSHOT_TIMEOUT_HEARTBEATS * options.heartbeat_interval
         self._deadline: float | None = None

@@ -33,7 +33,7 @@ from hydra_node.allreduce.core.record import MembershipView
 from hydra_node.allreduce.core.workload import CommittedStep, Workload
 from hydra_node.allreduce.errors import CollectiveError, EjectedError, MalformedMessageError
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.rendezvous import Rendezvous
 from hydra_node.allreduce.runtime.send_queue import SendQueue
 from hydra_node.allreduce.tensor import vectors
@@ -164,7 +164,7 @@ class Collective:
         identity: The node's signing key.
         swarm_id: Job identifier, identical on all members. Only peers that know it can reach the swarm.
         workload: Training callbacks, at the state before the first step.
-        options: Limits and timeouts; defaults to `Options()`.
+        options: Limits and timeouts; defaults to `CollectiveOptions()`.
         on_commit: Called after each step is applied. Must not block.
         policy: A `Roster` if the members do not trust each other, and else `TRUSTED_PEERS`. Identical on all members.
         may_start: Returns whether a step may begin. Until then this member neither plans, computes nor votes for it,
@@ -180,7 +180,7 @@ class Collective:
         identity: Identity,
         swarm_id: bytes,
         workload: Workload,
-        options: Options | None = None,
+        options: CollectiveOptions | None = None,
         *,
         on_commit: OnCommit | None = None,
         policy: MembershipPolicy,
@@ -191,7 +191,7 @@ class Collective:
     ) -> None:
         self._node = node
         self._workload = workload
-        self._options = options or Options()
+        self._options = options or CollectiveOptions()
         self._on_commit = on_commit
         self._uploads = uploads
         self._rendezvous = Rendezvous(node, swarm_id)

@@ -10,7 +10,7 @@ from hydra_node.cli.console.options import reject_conflicts, take_link_rpc
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.daemon import background
-from hydra_node.daemon.activity import State
+from hydra_node.daemon.activity import TrainerState
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.node import CANNOT_SIGN
 
@@ -91,7 +91,7 @@ def status(client: Client, output: Output) -> None:
         lines.append(f"{trainer.state}: {trainer.detail} (wallet {trainer.wallet})")
         for at, message in trainer.messages[-SHOWN_MESSAGES:]:
             lines.append(f"  {datetime.fromtimestamp(at):%d %b %H:%M}  {message}")
-    if all(each.state is State.STOPPED for each in found.trainers):
+    if all(each.state is TrainerState.STOPPED for each in found.trainers):
         lines.append("to start earning: hydra-node volunteer start")
     if found.paused:
         lines.append("to end the pause: hydra-node volunteer resume")

@@ -1,6 +1,6 @@
 """Command output: human-readable text, or JSON Lines with `--json`.
 
-A field's suffix gives its unit: `paid_wei` is an amount, `exit_at` a chain timestamp, `commit_seconds` a duration,
+A field's suffix gives its unit: `paid_wei` is an amount, `ready_at` a chain timestamp, `commit_seconds` a duration,
 `used_bytes` a size. JSON output has the raw integers; text output has "1.5 HYDRA", a date, "60 s" or "1.2 GB".
 """
 

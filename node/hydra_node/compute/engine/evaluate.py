@@ -10,7 +10,6 @@ from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.engine.layout import ProgramLayout
 from hydra_node.compute.engine.model import FlatModel, Score
-from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import InvalidStateError
 from hydra_node.compute.optim.optimizers import Vector
@@ -35,22 +34,10 @@ class EvalResult(NamedTuple):
         return cls(loss / max(1.0, targets), correct / max(1.0, targets))
 
 
-def evaluate(program: Program, parameters: Vector, samples: SampleSource) -> EvalResult:
-    """Load a program on the CPU and evaluate it at `parameters`. Raises InsufficientMemoryError."""
-    model = build_model_within_memory(program, vectors=0)
-    model.load(parameters)
-    return evaluate_model(model, samples)
-
-
 def evaluate_model(model: FlatModel, samples: SampleSource) -> EvalResult:
-    """Like `evaluate`, at the current weights of a model that is already loaded."""
+    """Return a model's loss and accuracy on `samples`, at its current weights."""
     batches = samples.batches(_SORTED_MICRO_BATCHES * model.program.manifest.micro_batch)
     return EvalResult.of(model.score(batch) for batch in batches)
-
-
-def accuracy(program: Program, parameters: Vector, samples: SampleSource) -> float:
-    """Return only the accuracy of `evaluate`."""
-    return evaluate(program, parameters, samples).accuracy
 
 
 def checkpoint_buffers(program: Program, parameters: Vector, step: int) -> list[memoryview]:

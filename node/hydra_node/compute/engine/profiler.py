@@ -36,7 +36,6 @@ VECTORS = 12
 TRAINER_VECTORS = VECTORS + 2  # its weights and gradient are on both sides of its sandbox
 LOCAL_VECTORS = 4  # extra vectors for local steps: the initial weights, their change and the inner optimizer's state
 NODE_BYTES = 1000  # memory per node of a parsed graph, including its plan
-RUNTIME_BYTES = 150_000_000  # of Python, NumPy and the compiled kernels, in one process
 TRAINER_RUNTIME_BYTES = 450_000_000  # resident in a trainer and its sandbox together, with all their libraries
 
 

@@ -1,7 +1,7 @@
 """Invitations, with which a gateway's operator vouches for a device in place of a bond.
 
 An invitation is a link with a secret. The first key that presents the secret is checked as if its bond were larger by
-the invitation's cap. If that device lies, the operator bears the loss. Each function runs in a `Ledger.transaction`.
+the invitation's cap. If that device lies, the operator bears the loss. Functions run in a `PayoutBook.transaction`.
 """
 
 import hashlib

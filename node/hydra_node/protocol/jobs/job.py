@@ -13,7 +13,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, open_program, open_samples, program_files
+from hydra_node.compute.inputs import PROGRAM_EXTRA_BYTES, input_bytes, program_files
 from hydra_node.compute.spec import MAX_SPEC_BYTES, TrainingSpec, parse_published
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore import tags
@@ -51,21 +51,6 @@ class TrainingJob:
     terms: TrainingTerms
     samples: SampleSource
     validation: SampleSource
-
-
-def load(client: ChainClient, ipfs: IpfsClient, job_id: int, *, tag: str = "") -> TrainingJob:
-    """Fetch a job's spec, program and dataset by their CIDs, verifying every hash. Blocking.
-
-    All are pinned and served to peers, so the job does not depend on its sponsor staying online. See `pin_inputs`
-    for `tag`.
-
-    Raises HydraError, InvalidSpecError, InvalidSamplesError, and chain or storage errors.
-    """
-    spec, terms = load_spec(client, ipfs, job_id, tag=tag)
-    program = open_program(ipfs, spec)
-    samples = open_samples(ipfs, program)
-    pin_inputs(ipfs, spec, tag)
-    return TrainingJob(job_id, spec, program, terms, *samples.split(spec))
 
 
 def pin_inputs(ipfs: IpfsClient, spec: TrainingSpec, tag: str = "") -> None:

@@ -36,7 +36,7 @@ from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, f
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.invitation_links import key_of
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import find_daemon
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
@@ -47,7 +47,7 @@ def submit(
 ) -> int:
     """Commit to a file's items, unless that is done, and return the submission's number. See `Campaign.submit`."""
     link_key = key_of(invitation, campaign) if invitation else None
-    node = Node(session)
+    node = WalletNode(session)
 
     async def prepare(report: Listener) -> tuple[CampaignPolicy, PreparedSubmission, bool]:
         async with node.guest(client) as host:
@@ -162,14 +162,14 @@ def warn_of_languages(note: Callable[[str], None], name: str, found: Sequence[It
 
 async def resume(session: Session, report: Listener, campaign: int, number: int) -> Scored:
     """Start the contributor's node, and take a submission from where it is to its pay."""
-    client, node = session.signer, Node(session)
+    client, node = session.signer, WalletNode(session)
     async with node.shared(client, campaign) as host:
         return await Submitter(host, client, node.secrets(), campaign, report).resume(number)
 
 
 def revoke(session: Session, number: int) -> None:
     """Revoke a submission and delete its keys, once the user has agreed. See `Submission.cancel`."""
-    client, node = session.signer, Node(session)
+    client, node = session.signer, WalletNode(session)
     session.confirm(
         f"Revoke submission {number} and delete its keys for good? In the reveal phase, this costs the bond."
     )

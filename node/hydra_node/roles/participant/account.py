@@ -32,7 +32,7 @@ from hydra_node.events import (
     Withdrawn,
 )
 from hydra_node.protocol.jobs.registration import release_ended
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
 Amount = str | int
@@ -271,7 +271,7 @@ def _unclaimed_rewards(session: Session, address: str) -> tuple[int, Sequence[in
     from hydra_node.protocol.claims import Rewards, claimable
 
     async def fetch(_report: Listener) -> Rewards:
-        async with Node(session).ephemeral(client) as host:
+        async with WalletNode(session).ephemeral(client) as host:
             return await claimable(client, host.ipfs, address, jobs)
 
     found = session.run(fetch)
@@ -292,7 +292,7 @@ def claim(session: Session) -> int:
     show = client.currency.format
 
     async def claim_rewards(_report: Listener) -> Rewards:
-        async with Node(session).ephemeral(client) as host:
+        async with WalletNode(session).ephemeral(client) as host:
             return await claim_everything(client, host.ipfs)
 
     session.report(_CHAIN)

@@ -18,7 +18,7 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.participant.documents import find_policy
 from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
 
@@ -65,7 +65,7 @@ def campaign_status(session: Session, number: int) -> CampaignStatus:
     budget = escrow["deposited_wei"] - escrow["validator_fee_wei"]
 
     async def fetch(report: Listener) -> tuple[CampaignPolicy | None, list[Coverage]]:
-        async with Node(session).ephemeral(client) as host:
+        async with WalletNode(session).ephemeral(client) as host:
             policy = await find_policy(client, host, number)
             if policy is None:
                 return None, []

@@ -24,7 +24,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.scores import ScoredSubmission
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -36,7 +36,7 @@ KEY_TIMEOUT = 30.0
 
 def key_ring(session: Session) -> KeyRing:
     """Return the keys of the sealed data that the wallet's node may read."""
-    return KeyRing(SecretStore(Node(session).folder / KEYS_FOLDER))
+    return KeyRing(SecretStore(WalletNode(session).folder / KEYS_FOLDER))
 
 
 @contextmanager
@@ -141,7 +141,7 @@ def _request_keys(session: Session, manifest: Manifest) -> None:
     client = session.signer
 
     async def request(_report: Listener) -> None:
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             await KeyExchange(host, client).unlock(manifest, KEY_TIMEOUT)
 
     session.run(request)
@@ -164,7 +164,7 @@ def with_peers(session: Session, work: Callable[[IpfsClient], T], client: ChainC
     """Run blocking work on the node's block store, which fetches what it lacks from peers."""
 
     async def run(_report: Listener) -> T:
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             return await asyncio.to_thread(work, host.ipfs)
 
     return session.run(run)

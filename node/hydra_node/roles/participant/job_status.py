@@ -15,7 +15,7 @@ from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
 
@@ -71,7 +71,7 @@ def job_status(session: Session, number: int) -> JobStatus:
     trainers = list(enrollment_of(client, number).joined_in)
 
     async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
-        async with Node(session).ephemeral(client) as host:
+        async with WalletNode(session).ephemeral(client) as host:
             spec = await fetch_spec(client, host.ipfs, number)
             return spec, await asyncio.to_thread(_pay, client, host.ipfs, number, trainers)
 

@@ -11,7 +11,7 @@ from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.events import Busy
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.options import require_type
@@ -103,7 +103,7 @@ async def _fetch_titles(session: Session, numbers: list[int]) -> dict[int, str]:
     from hydra_node.roles.participant.documents import fetch_title
 
     client = session.reader
-    async with Node(session).ephemeral(client) as host:
+    async with WalletNode(session).ephemeral(client) as host:
         fetched = await asyncio.gather(*(fetch_title(client, host, number) for number in numbers))
     titles = dict(zip(numbers, fetched, strict=True))
     for number, title in titles.items():

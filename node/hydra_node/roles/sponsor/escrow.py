@@ -19,7 +19,7 @@ from hydra_node.events import (
 from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
 
@@ -36,7 +36,7 @@ async def serve_inputs(session: Session, number: int, report: Listener, *, wait:
     if not wait:
         if await asyncio.to_thread(validator_stake, client):
             await wait_for_replication(client, number, report)
-        await asyncio.to_thread(Node(session).hand_over, report, number)
+        await asyncio.to_thread(WalletNode(session).hand_over, report, number)
         return
     job = await asyncio.to_thread(client.escrow.job, number)
     if not job.ended_at:

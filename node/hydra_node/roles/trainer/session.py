@@ -19,7 +19,7 @@ from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.errors import EjectedError
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.low_share import LowShareMonitor
 from hydra_node.compute.engine import metrics
@@ -54,7 +54,7 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
     """
     compute = math.ceil(spec.global_batch / spec.min_trainers) / samples_per_s
     upload = vector_format(spec).width / (spec.min_link_speed / 2)  # validators may take half of the uplink
-    return Options().straggler_factor * compute + upload
+    return CollectiveOptions().straggler_factor * compute + upload
 
 
 class GaveUp(Enum):
@@ -330,7 +330,7 @@ class TrainingSession:
             self._host.identity,
             self._workload.swarm,
             self._workload,
-            Options(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec, grace=self._grace),
+            CollectiveOptions(clip_slack=spec.clip, max_norm=spec.max_result_norm, codec=spec.codec, grace=self._grace),
             policy=Roster(monitor.enrollment.peers(head.roster), head.first_step),
             may_start=self._may_start,
             uploads=self._host.exchange.uploads,

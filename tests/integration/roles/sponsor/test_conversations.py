@@ -11,8 +11,7 @@ import transformers
 from tokenizers.processors import TemplateProcessing
 
 from harness.planning import store_program
-from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import evaluate
+from harness.single_process import evaluate, train_single
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import exporting, features, importing, sharded
 from hydra_node.datasets.columns import Column

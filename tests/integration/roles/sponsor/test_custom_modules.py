@@ -10,7 +10,7 @@ from torch.nn import functional
 from torch.utils.data import TensorDataset
 
 from harness.planning import plan_request
-from hydra_node.compute.engine.baseline import train_single
+from harness.single_process import train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.exact.seeding import seeded

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from harness.planning import store_program
+from harness.single_process import evaluate, train_single
 from hydra_node import Client, Config, classify
-from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions

@@ -9,8 +9,8 @@ from examples.demo.finetune_job import sample_origins
 from harness.job_data import JobData
 from harness.plain_finetune import PlainModel
 from harness.planning import store_program
+from harness.single_process import train_single
 from hydra_node.compute.data.sampler import Sampler
-from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import sharded

@@ -10,8 +10,8 @@ from examples.demo.cluster import Outcome
 from harness.job_data import read_job
 from harness.plain_finetune import PlainModel
 from harness.planning import store_program
-from hydra_node.compute.engine.baseline import train_single
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate
+from harness.single_process import evaluate, train_single
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
 from hydra_node.datasets.readers import ReadOptions

@@ -7,20 +7,21 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from harness.single_process import train_single
 from hydra_node.chain.bindings.events import Certified, JobOpened, TrainerLeft
 from hydra_node.chain.bindings.structs import Launch
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
-from hydra_node.protocol.jobs.job import final_checkpoint, load
+from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
 from tests.support.chain.committee import form_committee, make_move, skip_time
 from tests.support.chain.history import wait_for_event
 from tests.support.training import chaos
+from tests.support.training.loading import load
 from tests.support.training.trainers import (
     HUNG_SECONDS,
     SEGMENT_STEPS,

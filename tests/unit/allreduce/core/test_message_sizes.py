@@ -5,12 +5,12 @@ import pytest
 
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import Commitment, MembershipView, StepRecord
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.tensor.codec import CODECS
 from hydra_node.allreduce.tensor.vectors import MAX_CHUNKS
 from hydra_node.p2p.transport.frames import MAX_HEADER
 
-MEMBERS = tuple(f"12D3KooW{index:044}" for index in range(Options().max_members))
+MEMBERS = tuple(f"12D3KooW{index:044}" for index in range(CollectiveOptions().max_members))
 RANGES = ((10**9, 10**9 + 500), (10**9 + 700, 10**9 + 800))
 FENCE = {"height": 10**6, "view": 10**4, "attempt": 100}
 DIGEST = b"d" * 32

@@ -8,11 +8,13 @@ from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.context import Context
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 
 
 def member(name: str, count: int) -> Member:
-    return Member(Context(name, 1, b"swarm", FakeKeys(name), Options(min_members=count), policy=TRUSTED_PEERS))
+    return Member(
+        Context(name, 1, b"swarm", FakeKeys(name), CollectiveOptions(min_members=count), policy=TRUSTED_PEERS)
+    )
 
 
 def responses(to: Member, sender: Member, message: msg.Message) -> list[msg.Message]:

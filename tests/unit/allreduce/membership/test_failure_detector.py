@@ -4,13 +4,13 @@ from types import SimpleNamespace
 
 from hydra_node.allreduce.core.record import MembershipView
 from hydra_node.allreduce.membership.failure_detector import FailureDetector
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 
 VIEW = MembershipView(2, ("leader", "newcomer"), (1, 2))
 
 
 def silent_for(seconds: int) -> tuple[FailureDetector, SimpleNamespace]:
-    context = SimpleNamespace(options=Options(), me="newcomer", down=set())
+    context = SimpleNamespace(options=CollectiveOptions(), me="newcomer", down=set())
     failure_detector = FailureDetector(context)
     failure_detector.enter(VIEW, 0.0)
     for half in range(2 * seconds + 1):

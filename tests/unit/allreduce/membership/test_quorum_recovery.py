@@ -8,7 +8,7 @@ import pytest
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.membership.quorum_recovery import MINUTE
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Partition, Schedule
 from tests.simulators.allreduce.simulator import CHECKPOINT_STEPS, Machine, Simulator
 from tests.support.allreduce.simultaneous_crashes import CrashWaves, SimultaneousCrashes
@@ -25,7 +25,10 @@ def views(sim: Simulator) -> set[tuple[int, int]]:
 def test_survivor_restores_the_restarted_majority(peers: int, victims: tuple[int, ...]) -> None:
     for seed in range(6):
         sim = SimultaneousCrashes(
-            Schedule(seed, peers, 60, has_roster=False), Options(min_members=peers), victims, restart_after=2.0
+            Schedule(seed, peers, 60, has_roster=False),
+            CollectiveOptions(min_members=peers),
+            victims,
+            restart_after=2.0,
         )
         report = sim.run()
         assert not report.waits and report.steps == 60
@@ -44,7 +47,7 @@ def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
     for seed in range(6):
         sim = Checkpointing(
             Schedule(seed, peers, 60, has_roster=False),
-            Options(min_members=peers),
+            CollectiveOptions(min_members=peers),
             tuple(range(peers)),
             restart_after=2.0,
             at=7.0,
@@ -59,7 +62,11 @@ def test_total_outage_resumes_from_checkpoints(peers: int) -> None:
 
 def test_recovery_waits_for_a_member_that_may_be_ahead() -> None:
     sim = Checkpointing(
-        Schedule(1, 3, 60, limit=60.0, has_roster=False), Options(min_members=3), (0, 1), restart_after=2.0, at=7.0
+        Schedule(1, 3, 60, limit=60.0, has_roster=False),
+        CollectiveOptions(min_members=3),
+        (0, 1),
+        restart_after=2.0,
+        at=7.0,
     )
     sim._at(7.1, lambda: sim._crash(2, Crash(2, 0, silent=False, restart_after=None)))
     report = sim.run()
@@ -74,7 +81,7 @@ def test_sole_member_crashes_before_admitting_the_second() -> None:
         met = False
 
         def _start(self, index: int) -> None:
-            self.options = Options(min_members=1 if self.now == 0 else 2)
+            self.options = CollectiveOptions(min_members=1 if self.now == 0 else 2)
             super()._start(index)
 
         def _transmit(self, source: Machine, action: ev.Send) -> None:
@@ -104,7 +111,7 @@ def test_swarm_survives_crash_waves(seed: int) -> None:
     peers, loss = rng.choice((1, 2, 3, 4)), rng.choice((0.0, 0.1))
     sim = CheckpointingWaves(
         Schedule(seed, peers, 60, limit=400.0, loss=loss, lossy_until=50.0, has_roster=False),
-        Options(min_members=peers),
+        CollectiveOptions(min_members=peers),
     )
     sim.incarnations = itertools.count(100 * MINUTE, MINUTE)
     report = sim.run()
@@ -118,7 +125,7 @@ class Plain(Simulator):
     checkpoint_steps = 1
     heals_at = 0.0
 
-    def __init__(self, schedule: Schedule, options: Options) -> None:
+    def __init__(self, schedule: Schedule, options: CollectiveOptions) -> None:
         super().__init__(schedule, options=options)
         self._at(1.0, self._save)
 
@@ -153,7 +160,7 @@ def test_member_of_a_pair_restarts_one_step_ahead() -> None:
             return event
 
     for seed in range(6):
-        sim = Ahead(Schedule(seed, 2, 60, has_roster=False), Options(min_members=2))
+        sim = Ahead(Schedule(seed, 2, 60, has_roster=False), CollectiveOptions(min_members=2))
         report = sim.run()
         assert sim.heals_at and report.steps == 60 and not report.waits
 
@@ -164,7 +171,7 @@ def test_late_restart_does_not_start_a_competing_epoch() -> None:
 
     class Early(Plain):
         def _start(self, index: int) -> None:
-            self.options = Options(min_members=1 if self.now == 0 else 2)
+            self.options = CollectiveOptions(min_members=1 if self.now == 0 else 2)
             super()._start(index)
 
         def _save(self) -> None:
@@ -173,7 +180,7 @@ def test_late_restart_does_not_start_a_competing_epoch() -> None:
 
     first, others = frozenset({0}), frozenset({1, 2, 3})
     partitions = Partition(first, others, 18.0, 26.0), Partition(others, first, 18.0, 26.0)
-    sim = Early(Schedule(1, 1, 200, late=3, partitions=partitions, has_roster=False), Options())
+    sim = Early(Schedule(1, 1, 200, late=3, partitions=partitions, has_roster=False), CollectiveOptions())
     sim._at(0.04, sim._save)
     sim._at(8.0, lambda: sim._kill(sim.machines["peer00"], Crash(0, 0, silent=False, restart_after=10.0)))
     report = sim.run()

@@ -18,12 +18,12 @@ from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import Ranges, StepRecord
 from hydra_node.allreduce.core.workload import CommittedStep
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator
 from tests.support.allreduce.simultaneous_crashes import SimultaneousCrashes
 
-PAID = Options(grace=1.0, failure_timeout=2.0)
+PAID = CollectiveOptions(grace=1.0, failure_timeout=2.0)
 
 
 def log_of(sim: Simulator, name: str = "peer00") -> Log:

@@ -7,7 +7,7 @@ from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.allreduce.member import Member
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Machine, Simulator
 
@@ -54,7 +54,7 @@ class SlowState(Simulator):
         self._at(late, lambda: super(SlowState, self)._deliver(source, target, message))
 
 
-NO_HISTORY = Options(min_members=4, history_bytes=0)
+NO_HISTORY = CollectiveOptions(min_members=4, history_bytes=0)
 """Retains only the latest result."""
 
 
@@ -113,7 +113,7 @@ def test_concurrent_learners_do_not_wait_for_each_other() -> None:
         """Only the first peer may bootstrap alone."""
 
         def _start(self, index: int) -> None:
-            self.options = Options(min_members=min(2, index + 1))
+            self.options = CollectiveOptions(min_members=min(2, index + 1))
             super()._start(index)
 
     for seed in range(30):

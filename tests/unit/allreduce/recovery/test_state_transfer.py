@@ -9,7 +9,7 @@ import pytest
 
 from hydra_node.allreduce.core import events as ev
 from hydra_node.allreduce.core import messages as msg
-from hydra_node.allreduce.options import Options
+from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.recovery import state_transfer
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import Simulator
@@ -26,7 +26,7 @@ class LongSteps(Simulator):
 
     gradient_seconds = (20.0, 30.0)
 
-    def __init__(self, schedule: Schedule, options: Options) -> None:
+    def __init__(self, schedule: Schedule, options: CollectiveOptions) -> None:
         super().__init__(schedule, options=options)
         self.chunks: Counter[str] = Counter()
         self.free: dict[str, float] = {}
@@ -45,7 +45,7 @@ def returning(kind: type[LongSteps] = LongSteps, grace: float = 0.0) -> LongStep
     schedule = Schedule(
         seed=1, peers=4, steps=12, crashes=(Crash(3, 120, False, 90.0),), limit=1000.0, has_roster=False
     )
-    sim = kind(schedule, Options(min_members=4, history_bytes=0, min_timeout=60.0, grace=grace))
+    sim = kind(schedule, CollectiveOptions(min_members=4, history_bytes=0, min_timeout=60.0, grace=grace))
     sim.run()
     return sim
 
@@ -135,7 +135,9 @@ def run_until(sim: Simulator, step: int) -> None:
 
 def test_new_request_does_not_evict_a_snapshot_in_use() -> None:
     """One learner is still downloading the previous step's snapshot when another arrives."""
-    sim = Simulator(Schedule(seed=1, peers=3, steps=10**6, late=2, has_roster=False), options=Options(min_members=3))
+    sim = Simulator(
+        Schedule(seed=1, peers=3, steps=10**6, late=2, has_roster=False), options=CollectiveOptions(min_members=3)
+    )
     giver = sim.machines["peer00"].member
     outgoing: list[ev.Send] = []
 

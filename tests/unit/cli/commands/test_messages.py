@@ -13,7 +13,7 @@ from hydra_node.cli.commands import tokens
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from tests.support.events import FakeHistory, make_event
 
@@ -29,7 +29,7 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
     allocated = (0, 125 * 10**18, 0, 0)  # by role, before and after
     client.stakes.account_of.side_effect = [SimpleNamespace(allocated=wei) for wei in allocated]
     monkeypatch.setattr(Session, "connect", lambda *_, **__: client)
-    monkeypatch.setattr(Node, "ephemeral", lambda *_: contextlib.nullcontext(MagicMock()))
+    monkeypatch.setattr(WalletNode, "ephemeral", lambda *_: contextlib.nullcontext(MagicMock()))
     monkeypatch.setattr("hydra_node.protocol.claims.claim_everything", AsyncMock(return_value=Rewards({}, ())))
     monkeypatch.setattr(registration, "job_state", lambda *_: SimpleNamespace(ended_at=1))
     tokens.claim(Client(on_event=Output().report))

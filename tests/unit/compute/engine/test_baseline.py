@@ -4,9 +4,9 @@ import numpy as np
 import pytest
 import torch
 
+from harness.single_process import train_single
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.baseline import train_single
 from hydra_node.compute.spec import TrainingSpec
 from tests.support.training.digits import HIDDEN, digits_samples
 from tests.support.training.programs import digits_program, mlp

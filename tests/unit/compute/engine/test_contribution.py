@@ -5,10 +5,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from harness.single_process import evaluate
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.engine.contribution import contribution
-from hydra_node.compute.engine.evaluate import evaluate
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import TrainingWorkload

@@ -10,9 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from torch.nn import functional
 
+from harness.single_process import evaluate
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate, read_checkpoint
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, read_checkpoint
 from hydra_node.compute.engine.model import (
     FlatModel,
     Gradient,

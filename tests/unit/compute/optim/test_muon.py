@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from hydra_node.compute.engine.baseline import train_single
+from harness.single_process import train_single
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.muon import orthogonalize

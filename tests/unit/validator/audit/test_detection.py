@@ -16,8 +16,8 @@ from unittest import mock
 import numpy as np
 import pytest
 
+from harness.single_process import accuracy
 from hydra_node.compute.data.samples import Samples
-from hydra_node.compute.engine.evaluate import accuracy
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_validator.audit.follower import RefutedStep

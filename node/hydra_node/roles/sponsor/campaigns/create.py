@@ -41,7 +41,7 @@ from hydra_node.roles.sponsor.campaigns.inviting import invite_once
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.options import require_type
 
@@ -115,7 +115,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         return number
 
     async def open_and_follow(report: Listener) -> int:
-        async with Node(session).shared(client) as host:
+        async with WalletNode(session).shared(client) as host:
             number = await asyncio.to_thread(publish, host.ipfs, report)
             await asyncio.to_thread(_invite, session, number, key, invited, report)
             await follow(session, host, report, number, wait=wait)

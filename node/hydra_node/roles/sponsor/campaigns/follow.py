@@ -40,7 +40,7 @@ from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -54,7 +54,7 @@ class CampaignFailedError(HydraError):
 
 async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
     """Start the sponsor's node and `follow` a campaign that is already open."""
-    async with Node(session).shared(session.signer) as host:
+    async with WalletNode(session).shared(session.signer) as host:
         return await follow(session, host, report, number, wait=wait)
 
 
@@ -84,7 +84,7 @@ def review(session: Session, number: int) -> Review:
         raise HydraError(f"campaign {number} has not ended yet", remedy=f"wait for it: {command}")
 
     async def fetch(report: Listener) -> Review:
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             delivery, ledger = await _receive(client, host, number, session.config, report)
         return Review(delivery, ledger)
 

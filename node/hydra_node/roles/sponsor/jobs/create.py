@@ -35,7 +35,7 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.filesystem import write_private
@@ -81,7 +81,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
 
             # 3. Give the program and the samples to the wallet's node, which serves them.
             session.report(Busy("waiting for the job to be opened"))
-            copy_inputs(planned.spec, store, Node(session).block_store())
+            copy_inputs(planned.spec, store, WalletNode(session).block_store())
             if inputs.holdout:
                 records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
             escrow = partial(_escrow_and_follow, session, planned, price, key, wait=wait)
@@ -172,7 +172,7 @@ async def _escrow_and_follow(
     spec = planned.spec
     write_private(title_file(session, spec.digest()), job_title(spec).encode())
     # The node starts first, since validators ask for the inputs as soon as the job is on chain.
-    async with Node(session).shared(session.signer) as host:
+    async with WalletNode(session).shared(session.signer) as host:
         opening = partial(open_job, session.signer, host.ipfs, spec, price.offer, price.terms)
         number = await asyncio.to_thread(opening, key=key, trainers=planned.trainers, report=report)
         await follow(session, host, report, number, wait=wait)

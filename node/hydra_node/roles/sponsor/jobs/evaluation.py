@@ -25,7 +25,7 @@ from hydra_node.roles.sponsor.jobs.evaluate import records, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 
@@ -146,7 +146,7 @@ async def _evaluate(session: Session, numbers: Sequence[int], holdout: Holdout, 
         report(busy)
 
     client = session.reader
-    async with Node(session).guest(client) as host:
+    async with WalletNode(session).guest(client) as host:
         models = [await find_model(client, host.ipfs, number) for number in numbers]
         outcomes = await asyncio.to_thread(measure, host.ipfs, models, holdout, note, key_ring(session).get_keys)
     for model, outcome in zip(models, outcomes, strict=True):

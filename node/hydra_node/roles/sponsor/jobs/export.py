@@ -34,7 +34,7 @@ from hydra_node.roles.sponsor.jobs.model_card import (
     render_card,
 )
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
 
@@ -107,7 +107,7 @@ def export_model(session: Session, number: int, path: Path, planned: bytes | Non
 
     async def download(report: Listener) -> ModelExported:
         report(Busy("waiting for the model's download"))
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             trained = await find_model(client, host.ipfs, number)
             trained = trained._replace(is_own=trained.spec.digest() == planned)
             outcome = records.load_outcome(home, str(trained.checkpoint))
@@ -137,7 +137,7 @@ def load_into(session: Session, number: int, model: nn.Module) -> None:
     client.history.refresh()
 
     async def fetch(_report: Listener) -> Mapping[str, Any]:
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             trained = await find_model(client, host.ipfs, number)
             program = await asyncio.to_thread(open_program, host.ipfs, trained.spec)
             return program.unflatten(await asyncio.to_thread(read_trained, host.ipfs, trained, program))

@@ -28,7 +28,7 @@ from hydra_node.protocol.terms import Offer, check_training
 from hydra_node.roles.participant.documents import fetch_spec
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 
 
@@ -59,7 +59,7 @@ def open_job(
 
 async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
     """Start the sponsor's node and `follow` a job that is already open."""
-    async with Node(session).shared(session.signer) as host:
+    async with WalletNode(session).shared(session.signer) as host:
         return await follow(session, host, report, number, wait=wait)
 
 

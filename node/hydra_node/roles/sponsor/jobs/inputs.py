@@ -32,7 +32,7 @@ from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.export import check_destination
 from hydra_node.roles.sponsor.jobs.request import JobRequest
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
 from hydra_node.system.options import require_type
@@ -144,7 +144,7 @@ async def open_store(session: Session, inputs: JobInputs, store: BlockStore) -> 
         fetch = None
         if any(map(importing.dataset_cid, sources)):
             chain = await asyncio.to_thread(reachable_chain, session)
-            host = await stack.enter_async_context(Node(session).guest(chain))
+            host = await stack.enter_async_context(WalletNode(session).guest(chain))
             fetch = partial(_fetch_through, host, store)
         server = await stack.enter_async_context(KuboRpcServer(store, fetch))
         yield stack.enter_context(IpfsClient(server.api))

@@ -15,7 +15,7 @@ from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -68,7 +68,7 @@ def measure_job(session: Session, number: int) -> Metrics:
 
     async def run(report: Listener) -> Metrics:
         report(Busy("waiting for the results on the validation split"))
-        async with Node(session).guest(client) as host:
+        async with WalletNode(session).guest(client) as host:
             trained = await find_model(client, host.ipfs, number)
             with settlements.fetching_result(client.history, number, f"job {number}'s dataset"):
                 metrics = await asyncio.to_thread(measure, host.ipfs, trained)

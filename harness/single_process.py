@@ -1,11 +1,15 @@
-"""Single-process reference training, for comparison with a swarm's result."""
+"""Single-process reference training and evaluation, for comparison with a swarm's result."""
 
 from typing import NamedTuple
 
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
-from hydra_node.compute.engine.evaluate import evaluate_model
+from hydra_node.compute.engine.evaluate import (
+    EvalResult,
+    evaluate_model,
+)
 from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Vector
@@ -32,3 +36,15 @@ def train_single(program: Program, train: SampleSource, test: SampleSource) -> B
         optimizer.update(step, model.parameters, computed.vector)
         losses.append(computed.loss)
     return BaselineResult(model.parameters, losses, evaluate_model(model, test).accuracy)
+
+
+def evaluate(program: Program, parameters: Vector, samples: SampleSource) -> EvalResult:
+    """Load a program on the CPU and evaluate it at `parameters`. Raises InsufficientMemoryError."""
+    model = build_model_within_memory(program, vectors=0)
+    model.load(parameters)
+    return evaluate_model(model, samples)
+
+
+def accuracy(program: Program, parameters: Vector, samples: SampleSource) -> float:
+    """Return only the accuracy of `evaluate`."""
+    return evaluate(program, parameters, samples).accuracy
