@@ -23,7 +23,7 @@ KILL = """
 import sys, pathlib, psutil
 from hydra_node.client.client import Client
 from hydra_node.session.config import Config
-from hydra_node.session.node import Node
+from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import processes
 for record in processes(pathlib.Path(sys.argv[1])).values():
     process = psutil.Process(record.pid)

@@ -99,7 +99,7 @@ class LocalChain:
 
     def deployer_key(self) -> bytes:
         """Return the private key of the first developer account."""
-        from hydra_node.devnet.embedded.accounts import dev_accounts
+        from hydra_node.devnet.accounts import dev_accounts
 
         return bytes(dev_accounts(self.mnemonic, 1)[0].key)
 

@@ -16,8 +16,8 @@ from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import CHAIN_ID
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.devnet.network_file import DEPLOYMENT
 from hydra_node.errors import HydraError
 from hydra_node.system.filesystem import private_directory, write_private

@@ -24,8 +24,8 @@ from web3 import HTTPProvider, Web3
 from web3.exceptions import ContractCustomError, Web3RPCError
 
 from hydra_node.chain.abi.artifacts import ARTIFACTS
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC, ChainSpec, command, launch
-from hydra_node.devnet.embedded.accounts import dev_accounts
 
 pytestmark = pytest.mark.slow
 

@@ -18,8 +18,8 @@ from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.rpc.pinning import PinnedAdapter
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet import faucet, jsonrpc, proxy
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC, PROGRAMS
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.roles.participant.join_link import JoinLink
 from tests.support.commands import run_in
 

@@ -8,8 +8,8 @@ import time
 from collections.abc import Iterator
 
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from tests.support.training.trainers import HYDRA, STAKE, Event, TrainerProcess, World, run
 
 PASSWORD = "chaos"

@@ -14,8 +14,8 @@ from examples.demo.adversaries.trainer import CheatingWorkload
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.engine.workload import WorkerOptions
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host

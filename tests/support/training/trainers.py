@@ -25,7 +25,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.devnet import chains
-from hydra_node.devnet.embedded.accounts import dev_accounts
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs.head import Head, head_of

@@ -11,8 +11,8 @@ from examples.demo.adversaries.validator import validator_class
 from hydra_node.chain.contracts.client import connect
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_MNEMONIC
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.events import Event
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace

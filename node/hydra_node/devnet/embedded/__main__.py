@@ -12,8 +12,8 @@ from aiohttp import web
 from eth_utils.address import to_canonical_address
 
 from hydra_node.devnet import jsonrpc
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_ACCOUNTS, DEV_ETHER, MNEMONIC_VARIABLE
-from hydra_node.devnet.embedded.accounts import dev_accounts
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.producer import BlockProducer

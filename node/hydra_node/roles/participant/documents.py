@@ -12,7 +12,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.documents import download_policy, policy_source
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.jobs.job import load_spec
-from hydra_node.roles.participant.listing import UNAVAILABLE
 
 FETCH_TIMEOUT = 8.0
 """Timeout for fetching a document that the caller can do without."""
@@ -37,13 +36,13 @@ async def find_policy(client: ChainClient, host: Host, number: int) -> CampaignP
         return None
 
 
-async def fetch_title(client: ChainClient, host: Host, number: int) -> str:
-    """Return the title of a job or campaign, or UNAVAILABLE."""
+async def fetch_title(client: ChainClient, host: Host, number: int) -> str | None:
+    """Return the title of a job or campaign, or None if no peer provides it."""
     if opening(client.history, number).kind == Kind.TRAINING:
         spec = await fetch_spec(client, host.ipfs, number)
-        return job_title(spec) if spec else UNAVAILABLE
+        return job_title(spec) if spec else None
     policy = await find_policy(client, host, number)
-    return policy.title if policy else UNAVAILABLE
+    return policy.title if policy else None
 
 
 async def fetch_policy(client: ChainClient, host: Host, campaign: int) -> CampaignPolicy:

@@ -105,7 +105,7 @@ async def _fetch_titles(session: Session, numbers: list[int]) -> dict[int, str]:
     client = session.reader
     async with WalletNode(session).ephemeral(client) as host:
         fetched = await asyncio.gather(*(fetch_title(client, host, number) for number in numbers))
-    titles = dict(zip(numbers, fetched, strict=True))
+    titles = {number: UNAVAILABLE if title is None else title for number, title in zip(numbers, fetched, strict=True)}
     for number, title in titles.items():
         # The sponsor of an open job may come online at any moment.
         if title != UNAVAILABLE or job_state(client.history, number).ended_at:
