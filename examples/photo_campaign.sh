@@ -21,7 +21,7 @@ await() {
 
 hydra-validator score --reference "$reference" "$contributed"
 
-hydra-node devnet up --port 0
+hydra-node devnet up --bare --port 0
 for name in sponsor validator contributor trainer; do
     hydra-node wallet new $name
     hydra-node devnet fund $name

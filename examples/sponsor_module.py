@@ -1,6 +1,6 @@
 """Pay others to train your own module: a small classifier for scikit-learn's digits.
 
-You need a funded wallet on a network with validators and trainers; `hydra-node devnet up --trainers 2` sets one up.
+You need a funded wallet on a network with validators and trainers; `hydra-node devnet up` sets one up.
 
     python examples/sponsor_module.py --dry-run
     python examples/sponsor_module.py

@@ -80,7 +80,6 @@ class Topic(StrEnum):
     KEEP_RUNNING = auto()
     MODEL_NOT_PINNED = auto()
     NOT_EVALUATED = auto()
-    NO_VALIDATORS = auto()
     NOT_MODERATED = auto()
     READS_PADDING = auto()
     ROUNDED_WEIGHTS = auto()
@@ -90,6 +89,7 @@ class Topic(StrEnum):
     STAKE_TOO_HIGH = auto()
     SUBMISSIONS_ERASED = auto()
     TEST_SET = auto()
+    UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
     UNUSUAL_SCALE = auto()
     # A trainer
     AWAITING_COMMITTEE = auto()

@@ -23,7 +23,7 @@ def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """HYDRA_HOME with a running devnet and a funded wallet `me`."""
     folder = tmp_path_factory.mktemp("home")
     try:
-        up = run_in(folder, "devnet", "up", "--port", "0")
+        up = run_in(folder, "devnet", "up", "--bare", "--port", "0")
         assert up.returncode == 0, up.stderr
         assert run_in(folder, "wallet", "new", "me").returncode == 0
         assert run_in(folder, "devnet", "fund", "me").returncode == 0

@@ -1,4 +1,4 @@
-"""A development network on one machine: a chain with the contracts, a bootstrap peer and, if wanted, workers.
+"""A development network on one machine: a chain with the contracts, a bootstrap peer, a validator and trainers.
 
 Start reading at `network.Devnet`. `chains` launches the chain, `deployer` gives it contracts and funds, `services` and
 `workers` run the daemons beside it, and `proxy` shares it with a LAN. This package may import `chain`, `p2p` and

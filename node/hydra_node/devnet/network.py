@@ -57,30 +57,35 @@ class DevnetStatus:
 
 
 class _Settings(msgspec.Struct, frozen=True):
-    """What the devnet last ran with. If `trainers` is None, it has no validator either."""
+    """What the devnet last ran with. If `trainers` is None, the devnet is bare: it has no validator either."""
 
     chain: str = "embedded"
     block_time: int = 1
-    trainers: int | None = None
+    trainers: int | None = workers.DEFAULT_TRAINERS
 
-    def needed_extras(self) -> Iterator[extras.Extra]:
-        """Yield the extras that the devnet's processes import. Each would report a missing one only in its log."""
-        if self.trainers is not None:
-            yield extras.Extra.VALIDATOR
-        if self.chain == "embedded":
-            yield extras.Extra.DEVNET
+    def require_extras(self) -> None:
+        """Raise HydraError if a process lacks an extra. The process itself would report that only in its log."""
+        for_chain = [extras.Extra.DEVNET] if self.chain == "embedded" else []
+        if self.trainers is None or extras.installed(extras.Extra.VALIDATOR):
+            extras.require(*for_chain)
+            return
+        try:
+            extras.require(extras.Extra.VALIDATOR, *for_chain)
+        except HydraError as error:
+            remedy = f"{error.remedy}; or pass --bare, for a chain without a validator or trainers"
+            raise HydraError(error.what, remedy=remedy) from None
 
 
 @api_class
 @dataclass(frozen=True, slots=True)
 class Devnet:
-    """A local chain with the contracts, a bootstrap peer and, if wanted, a validator and trainers.
+    """A local chain with the contracts, a bootstrap peer, a validator and trainers.
 
     Its processes outlive the program that starts them, and all its state is in `folder`.
 
     Example:
         >>> devnet = Devnet(Path("devnet"))
-        >>> devnet.up(trainers=2, user=my_address).rpc
+        >>> devnet.up(user=my_address).rpc
         'http://127.0.0.1:8545'
         >>> devnet.down()
         True
@@ -88,11 +93,17 @@ class Devnet:
 
     folder: Path
 
+    @property
+    def trainers(self) -> int | None:
+        """How many trainers `up` runs by default, or None if the devnet is bare."""
+        return (self._saved_settings() or _Settings()).trainers
+
     def up(
         self,
         *,
         chain: str | None = None,
         trainers: int | None = None,
+        bare: bool = False,
         block_time: int | None = None,
         port: int | None = None,
         share: str = "",
@@ -105,7 +116,8 @@ class Devnet:
 
         Args:
             chain: The backend of a new devnet: "embedded" (the default), "ganache" or "anvil". It cannot be changed.
-            trainers: Run this many trainers, and one validator. A new devnet has neither.
+            trainers: Run this many trainers, and one validator. A new devnet has two trainers.
+            bare: Run no validator and no trainers, until a later call gives `trainers`.
             block_time: Seconds between blocks; 1 for a new devnet. With 0, only a transaction makes a block.
             port: The chain's port. By default 8545 if it is free; 0 picks any free one.
             share: IP or IP:PORT at which other machines may join, until `down`.
@@ -119,21 +131,23 @@ class Devnet:
         public = _public_address(share) if share else ""
         with self._locked():
             url = self._url()
-            settings = self._choose_settings(chain, block_time, trainers, is_running=url is not None)
+            settings = self._choose_settings(chain, block_time, trainers, bare=bare, is_running=url is not None)
             if url and port and not url.endswith(f":{port}"):
                 raise HydraError(f"the devnet is already running at {url}", remedy=_STOP_FIRST)
             if public and settings.block_time == 0:
                 # Each block is at least a second later than its parent, so anybody could advance time by transacting.
                 raise HydraError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
-            extras.require(*settings.needed_extras())
+            settings.require_extras()
             url = self._chain_up(settings, port)
             peer = self._peer_up(public, listen or "127.0.0.1:0")
             network_file.write(self.folder, url, (peer,))
             if user:
                 from hydra_node.devnet.deployer import Deployer
 
-                Deployer(self.folder, url).top_up([user], workers.TOKENS * HYDRA_TOKEN.unit)
-            if settings.trainers is not None:
+                Deployer(self.folder, url).top_up([user], workers.STAKE)
+            if settings.trainers is None:
+                workers.down(self.folder)
+            else:
                 workers.up(self.folder, settings.trainers, rpc=url, peer=peer)
             status = self.status()
         if status is None:
@@ -216,15 +230,21 @@ class Devnet:
             raise HydraError(f"{path} is corrupt ({error})", remedy=remedy) from None
 
     def _choose_settings(
-        self, chain: str | None, block_time: int | None, trainers: int | None, *, is_running: bool
+        self, chain: str | None, block_time: int | None, trainers: int | None, *, bare: bool, is_running: bool
     ) -> _Settings:
         """Complete the given settings with the saved ones. Raises HydraError if this devnet cannot run with them."""
         if chain is not None and chains.parse_kind(chain) is None:
             raise HydraError("cannot start an external chain", expected=", ".join(chains.PROGRAMS))
+        if bare and trainers is not None:
+            raise HydraError("--trainers cannot be used with --bare", remedy="remove one of them")
+        if trainers is not None and not 0 <= trainers <= workers.MAX_TRAINERS:
+            raise HydraError(f"cannot run {trainers} trainers", expected=f"0 to {workers.MAX_TRAINERS}")
         saved = self._saved_settings()
         given = {"chain": chain, "block_time": block_time, "trainers": trainers}
         changes = {name: value for name, value in given.items() if value is not None}
         settings = msgspec.structs.replace(saved or _Settings(), **changes)
+        if bare:
+            settings = msgspec.structs.replace(settings, trainers=None)
         if saved and settings.chain != saved.chain:
             # No backend reads another's database. It would start an empty chain with the same contract addresses,
             # on which all balances and jobs seem to have vanished.
@@ -236,7 +256,7 @@ class Devnet:
         if saved and is_running and settings.block_time != saved.block_time:
             raise HydraError(f"the devnet already runs with --block-time {saved.block_time}", remedy=_STOP_FIRST)
         if settings.trainers is not None and settings.block_time == 0:
-            raise HydraError("with --block-time 0, no deadline of a job passes", remedy="restart with another")
+            raise HydraError("with --block-time 0, no deadline of a job passes", remedy="use another, or --bare")
         return settings
 
     def _chain_up(self, settings: _Settings, port: int | None) -> str:

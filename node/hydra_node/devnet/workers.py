@@ -4,18 +4,23 @@ They are the ordinary programs. Each has a home of its own, `workers/NAME`, with
 """
 
 import secrets
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.enums import Role
 from hydra_node.devnet import services
 from hydra_node.devnet.network_file import DEPLOYMENT
 from hydra_node.system import supervisor
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 
-TOKENS = 20_000
-"""What the user's wallet and each worker receive. A worker stakes them."""
+STAKE = 20_000 * HYDRA_TOKEN.unit
+"""The wei that each worker receives and stakes. The user's wallet receives as much."""
+DEFAULT_TRAINERS = 2
+"""As many as a default job needs."""
+MAX_TRAINERS = 16
 START_SECONDS = 120.0
 _RECORD = "process.json"
 _Network = dict[str, str]
@@ -27,6 +32,7 @@ class _Worker:
     """A daemon that runs `python -m ARGUMENTS` in `home`, and can take jobs once it reports `ready_event`."""
 
     home: Path
+    role: Role
     arguments: tuple[str, ...]
     ready_event: str
 
@@ -41,9 +47,25 @@ class _Worker:
             wallets.new(self.home.name, password)
         return wallets.require(self.home.name).address
 
+    def stake(self, network: _Network) -> None:
+        """Top up the worker's stake to `STAKE`."""
+        from hydra_node.chain.contracts import actions
+        from hydra_node.chain.contracts.client import connect
+        from hydra_node.chain.wallet.keystore import WalletStore
+
+        password = (self.home / "password").read_text(encoding="ascii")
+        wallet = WalletStore(self.home / "keystore").load(self.home.name, password)
+        chain = connect(network["HYDRA_RPC"], Path(network["HYDRA_DEPLOYMENT"]), wallet, self.home / "accounts")
+        key = actions.prepare_top_up(chain, self.role)
+        missing = STAKE - chain.stakes.stake_of(self.role, wallet.address)
+        if missing > 0:
+            actions.stake(chain, self.role, missing, key)
+
     def start(self, network: _Network) -> supervisor.Child:
         """Start the process and record it."""
-        command = python_command("-m", *self.arguments, "--stake", str(TOKENS), "--yes", "--json")
+        command = python_command(
+            "-m", *self.arguments, "--stake", HYDRA_TOKEN.format(STAKE, "exact"), "--yes", "--json"
+        )
         password = {"HYDRA_PASSWORD_FILE": str(self.home / "password")}
         priority = {"HYDRA_PRIORITY": "normal"}  # the user is waiting for these trainers
         environment = services.environment_for(self.home) | network | password | priority
@@ -76,8 +98,13 @@ def up(directory: Path, trainers: int, *, rpc: str, peer: str) -> None:
     kept = _records(directory)
     missing = [worker for worker in wanted if worker.home not in kept]
     accounts = [worker.create_wallet() for worker in missing]
-    Deployer(directory, rpc).top_up(accounts, TOKENS * HYDRA_TOKEN.unit)
-    children = {worker: worker.start(network) for worker in missing}
+    Deployer(directory, rpc).top_up(accounts, STAKE)
+    children = {worker: worker.start(network) for worker in missing if worker.role is Role.VALIDATOR}
+    # A trainer by itself stakes only when it joins a job, so the first sponsor would be warned that there is none.
+    new_trainers = [worker for worker in missing if worker.role is Role.TRAINER]
+    with ThreadPoolExecutor() as pool:  # their transactions share blocks
+        list(pool.map(lambda trainer: trainer.stake(network), new_trainers))
+    children |= {trainer: trainer.start(network) for trainer in new_trainers}
     for worker, child in children.items():
         child.wait_for_event(worker.ready_event, START_SECONDS)
 
@@ -95,12 +122,20 @@ def running(directory: Path) -> dict[str, int]:
     return {home.name: record.process.pid for home, record in _records(directory).items()}
 
 
+def stopped_addresses(directory: Path) -> frozenset[str]:
+    """Return the addresses of the workers that are not running, although their stake may still be on the chain."""
+    from hydra_node.chain.wallet.keystore import WalletStore
+
+    homes = set(directory.glob("workers/*/")) - set(_records(directory))
+    return frozenset(wallet.address for home in homes for wallet in WalletStore(home / "keystore").list())
+
+
 def _workers(directory: Path, trainers: int) -> list[_Worker]:
     # A job's committee is drawn from earlier stake, so the validator is not ready before it has staked.
-    workers = [_Worker(directory / "workers" / "validator", ("hydra_validator", "run"), "staked")]
+    workers = [_Worker(directory / "workers" / "validator", Role.VALIDATOR, ("hydra_validator", "run"), "staked")]
     train = ("hydra_node", "stake-and-train", "--follow", "--on-battery")
     for number in range(1, trainers + 1):
-        workers.append(_Worker(directory / "workers" / f"trainer-{number}", train, "trainer_started"))
+        workers.append(_Worker(directory / "workers" / f"trainer-{number}", Role.TRAINER, train, "trainer_started"))
     return workers
 
 

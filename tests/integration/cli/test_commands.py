@@ -170,13 +170,13 @@ def test_port_in_use_is_reported_and_leaves_no_state(tmp_path: Path) -> None:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         port = str(taken.getsockname()[1])
-        assert_error(run_in(tmp_path, "devnet", "up", "--port", port), port)
+        assert_error(run_in(tmp_path, "devnet", "up", "--bare", "--port", port), port)
     assert not (tmp_path / "devnet" / "deployment.json").exists()
     assert last_line(run_in(tmp_path, "devnet", "status", "--json").stdout)["running"] is False
 
 
 def test_unknown_chain_backend_is_rejected(tmp_path: Path) -> None:
-    assert_error(run_in(tmp_path, "devnet", "up", "--chain", "dogechain"), "dogechain", "embedded")
+    assert_error(run_in(tmp_path, "devnet", "up", "--bare", "--chain", "dogechain"), "dogechain", "embedded")
     demo = [sys.executable, "-m", "examples.demo", "--chain", "dogechain", "--out", str(tmp_path / "report.json")]
     assert_error(subprocess.run(demo, cwd=ROOT, capture_output=True, text=True, check=False), "dogechain", "embedded")
 

@@ -41,7 +41,7 @@ def test_daemons_run_nothing_from_the_folder_and_do_not_inherit_the_password(dow
         assert done.returncode == 0, done.stderr
 
     try:
-        hydra("devnet", "up", "--port", "0", "--share", "127.0.0.1")
+        hydra("devnet", "up", "--bare", "--port", "0", "--share", "127.0.0.1")
         hydra("wallet", "new", "me")
         hydra("volunteer", "start", "--no-train")
         assert [record.unlocked for record in processes(home / "nodes" / "me").values()] == [True]

@@ -71,7 +71,7 @@ def test_second_machine_trains_after_two_commands(
     job = ("job", "create", "--reward", "20 HYDRA", "--steps", "2", "--min-trainers", "1")
     with network.joined(0):
         try:
-            up = run_in(first, "devnet", "up", "--share", network.address(0))
+            up = run_in(first, "devnet", "up", "--bare", "--share", network.address(0))
             assert up.returncode == 0, up.stderr
             for name in ("me", "vera"):
                 assert run_in(first, "wallet", "new", name).returncode == 0

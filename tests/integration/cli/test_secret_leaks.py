@@ -50,7 +50,7 @@ def home(tmp_path_factory: pytest.TempPathFactory, secrets: Path) -> Iterator[Pa
     folder = tmp_path_factory.mktemp("home")
     secret = ("--password-file", str(secrets / "password"))
     try:
-        up = run_in(folder, "devnet", "up", "--port", "0", password=None)
+        up = run_in(folder, "devnet", "up", "--bare", "--port", "0", password=None)
         assert up.returncode == 0, up.stderr
         for name, source in {"me": "key", "other": "phrase"}.items():
             option = "--key-file" if source == "key" else "--mnemonic-file"

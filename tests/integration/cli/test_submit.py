@@ -108,7 +108,7 @@ def test_missed_reveal_reports_forfeited_bond_without_resubmitting(
 
 def test_interrupt_during_rpc_outage_exits_promptly(tmp_path: Path) -> None:
     """The trainer is retrying its poll for the next job when it is interrupted."""
-    chain = run_in(tmp_path, "devnet", "up", "--port", "0", "--json")
+    chain = run_in(tmp_path, "devnet", "up", "--bare", "--port", "0", "--json")
     try:
         assert run_in(tmp_path, "wallet", "new", "me").returncode == 0
         assert run_in(tmp_path, "devnet", "fund", "me").returncode == 0

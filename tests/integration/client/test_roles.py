@@ -54,7 +54,7 @@ def homes(tmp_path: Path) -> Iterator[list[Path]]:
 def test_two_clients_on_two_chains_share_nothing(homes: list[Path], capfd: pytest.CaptureFixture[str]) -> None:
     environment = dict(os.environ)
     for home in homes:
-        Client(Config(home=home)).devnet.up(port=0)
+        Client(Config(home=home)).devnet.up(bare=True, port=0)
     ada, ben = funded(homes[0], "ada"), funded(homes[1], "ben")
     ada.stake(10)
     ben.transfer("2.5", ada.address)
@@ -65,9 +65,9 @@ def test_two_clients_on_two_chains_share_nothing(homes: list[Path], capfd: pytes
 
 
 def test_a_node_of_another_chain_or_wallet_is_not_relied_on(homes: list[Path], tmp_path: Path) -> None:
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     ada, ben = funded(homes[0], "ada"), funded(homes[0], "ben")
-    other = Client(Config(home=homes[1])).devnet.up(port=0, user=ada.address)
+    other = Client(Config(home=homes[1])).devnet.up(bare=True, port=0, user=ada.address)
     node = WalletNode(ada.session)
     ada.volunteer.start(train=False)
     wanted = CampaignRequest(reference=save(tmp_path / "clean.npz", 0, 100), reward=100)
@@ -81,7 +81,7 @@ def test_a_node_of_another_chain_or_wallet_is_not_relied_on(homes: list[Path], t
 
 
 def test_a_campaign_passes_its_languages_on(homes: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     ada = funded(homes[0], "ada")
     texts = tmp_path / "texts.csv"
     rows = [f"The weather was very nice on day {day} of our holiday,{'ab'[day % 2]}" for day in range(100)]
@@ -96,7 +96,7 @@ def test_a_campaign_passes_its_languages_on(homes: list[Path], tmp_path: Path, m
 
 def test_canceled_work_signs_nothing_more(homes: list[Path]) -> None:
     """As after Ctrl-C in a notebook, between an approval and the payment that follows it."""
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     ada = funded(homes[0], "ada")
     started, canceled, ended = (threading.Event() for _ in range(3))
 
@@ -119,7 +119,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     table = load_digits(as_frame=True).frame.astype(int)
     table[:300].to_csv(tmp_path / "clean.csv", index=False)
     table[300:500].to_csv(tmp_path / "mine.csv", index=False)
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     questions: list[str] = []
     sponsor = funded(
         homes[0],
@@ -181,7 +181,7 @@ def test_a_trainer_limits_strangers_and_leaves_relaying_to_validators(
         return next(nodes[event.peer] for event in operation.watch() if isinstance(event, started))
 
     monkeypatch.setattr(rendezvous, "discover_peers", observe)
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     tom, vera = (funded(homes[0], name) for name in ("tom", "vera"))
     with hydra_validator.run(vera, stake=900, no_announce=True) as validating, tom.train(stake=100) as training:
         validator = node_of(validating, ValidatorStarted)
@@ -200,7 +200,7 @@ def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -
             raise ZeroDivisionError
 
     files = [save(tmp_path / f"{start}.npz", start, start + 100) for start in range(0, 400, 100)]
-    Client(Config(home=homes[0])).devnet.up(port=0)
+    Client(Config(home=homes[0])).devnet.up(bare=True, port=0)
     sponsor, ada, vera = (funded(homes[0], name) for name in ("sponsor", "ada", "vera"))
     ben = funded(homes[0], "ben", on_event=fail_after_the_commitment)
     with hydra_validator.run(vera, stake=900) as validating:

@@ -140,7 +140,7 @@ def test_concurrent_devnets_get_distinct_ports(tmp_path: Path) -> None:
     devnets = [Devnet(tmp_path / "one"), Devnet(tmp_path / "two")]
     try:
         with ThreadPoolExecutor() as pool:
-            both = list(pool.map(Devnet.up, devnets))
+            both = list(pool.map(lambda devnet: devnet.up(bare=True), devnets))
         assert both[0].rpc != both[1].rpc
         assert [devnet.status() for devnet in devnets] == both
     finally:
@@ -159,7 +159,7 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
     devnet, user = Devnet(tmp_path / "devnet"), Wallet.create().address
     assert devnet.status() is None
     try:
-        first = devnet.up(chain=kind, block_time=2, port=0)
+        first = devnet.up(chain=kind, bare=True, block_time=2, port=0)
         assert devnet.status() == first and first.contracts is not None
         assert devnet.up(chain=kind, port=0) == first
         assert devnet.fund(user, "7 HYDRA") == 7 * HYDRA
@@ -169,7 +169,7 @@ def test_devnet_resumes_its_chain_after_a_restart(kind: str, tmp_path: Path) -> 
         with pytest.raises(HydraError, match=f"created with `chain` {kind}"):
             devnet.up(chain="anvil" if kind == "embedded" else "embedded")
         back = devnet.up(port=0)
-        assert back.pid != first.pid
+        assert back.pid != first.pid and not back.workers
         assert (back.chain, back.block_time, back.contracts) == (kind, 2, first.contracts)
         assert ChainClient(Rpc(back.rpc), Deployment.load(back.deployment)).token.balance_of(user) == 7 * HYDRA
     except ChainNotInstalledError as error:
@@ -187,15 +187,15 @@ def test_a_chain_does_not_inherit_the_wallets_password(tmp_path: Path, monkeypat
 def test_devnet_does_not_replace_a_lost_chain_unasked(tmp_path: Path) -> None:
     devnet = Devnet(tmp_path)
     try:
-        devnet.up(port=0)
+        devnet.up(bare=True, port=0)
         devnet.down()
         (tmp_path / "data").rename(tmp_path / "moved")
         (tmp_path / "settings.json").unlink()
         with pytest.raises(HydraError, match="balances and jobs"):
-            devnet.up(port=0)
+            devnet.up(bare=True, port=0)
         assert devnet.status() is None and not (tmp_path / "settings.json").exists()
         (tmp_path / "deployment.json").unlink()
-        assert devnet.up(port=0).contracts
+        assert devnet.up(bare=True, port=0).contracts
     finally:
         devnet.down()
 
@@ -203,7 +203,7 @@ def test_devnet_does_not_replace_a_lost_chain_unasked(tmp_path: Path) -> None:
 def test_devnet_refuses_the_contracts_of_another_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     devnet = Devnet(tmp_path)
     try:
-        devnet.up(port=0)
+        devnet.up(bare=True, port=0)
         monkeypatch.setattr("hydra_node.chain.contracts.plan.addresses_of", lambda *_: {})  # as after a code change
         with pytest.raises(HydraError, match="another release"):
             devnet.up()

@@ -36,7 +36,9 @@ UNSAFE = (
 def link(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[JoinLink]:
     home = tmp_path_factory.mktemp("operator")
     try:
-        up = run_in(home, "devnet", "up", "--chain", request.param, "--port", "0", "--share", "127.0.0.1", timeout=180)
+        up = run_in(
+            home, "devnet", "up", "--bare", "--chain", request.param, "--port", "0", "--share", "127.0.0.1", timeout=180
+        )
         if "is not installed" in up.stderr:
             pytest.skip(up.stderr)
         assert up.returncode == 0, up.stderr

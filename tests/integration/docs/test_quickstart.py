@@ -41,7 +41,7 @@ def test_a_first_job_takes_three_commands(tmp_path: Path) -> None:
 
         processes = workers.running(home / "devnet")
         assert list(processes) == ["trainer-1", "trainer-2", "validator"]
-        assert run_in(home, "devnet", "up", "--trainers", "2").returncode == 0
+        assert run_in(home, "devnet", "up").returncode == 0
         assert workers.running(home / "devnet") == processes
         records = [supervisor.find(path, object) for path in home.glob("devnet/workers/*/process.json")]
     assert [record.process.running for record in records] == [False] * len(processes)

@@ -22,10 +22,11 @@ class TransactionRejectedError(HydraError):
     """The call cannot be sent. Nothing was signed."""
 
 
-def funding_remedy(chain_id: int, address: str, lacking: str) -> str:
-    """Return how an account gets what it is `lacking`, such as "USDC", on this chain."""
+def funding_remedy(chain_id: int, address: str, lacking: str, amount: str = "") -> str:
+    """Return how an account gets what it is `lacking`, such as "USDC", on this chain. A token `amount` may be known."""
     if chain_id in LOCAL_CHAINS:
-        return f"send it {lacking}; the devnet's operator can run: hydra-node devnet fund {address}"
+        option = f' --amount "{amount}"' if amount else ""
+        return f"send it {lacking}; the devnet's operator can run: hydra-node devnet fund {address}{option}"
     return f"send {lacking} to {address} on chain {chain_id}, from another wallet or a faucet"
 
 

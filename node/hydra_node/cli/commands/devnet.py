@@ -9,14 +9,14 @@ from hydra_node.cli.console.options import reject_without
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.events import Busy
+from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
 
 def up(
     context: typer.Context,
-    trainers: Annotated[
-        int | None, typer.Option(min=0, max=16, help="Run this many trainers and a validator, and fund --wallet.")
-    ] = None,
+    trainers: Annotated[int | None, typer.Option(help="Run this many trainers and a validator. At first, 2.")] = None,
+    bare: Annotated[bool, typer.Option("--bare", help="Run no validator or trainers, and fund no wallet.")] = False,
     chain: Annotated[str | None, typer.Option(help="For a new devnet: embedded (default), ganache or anvil.")] = None,
     port: Annotated[int | None, typer.Option(min=0, max=65535, help="JSON-RPC port. Default: 8545 if free.")] = None,
     block_time: Annotated[int | None, typer.Option(min=0, help="Seconds between blocks. At first, 1.")] = None,
@@ -25,19 +25,28 @@ def up(
     client: Client,
     output: Output,
 ) -> None:
-    """Start the devnet in the background. It consists of a chain, the contracts and a bootstrap peer.
+    """Start a local network that can train, and fund your wallet with test tokens.
 
-    With --trainers, it is ready for your first job. After `devnet down`, it resumes with the same chain and workers.
+    It runs in the background. After `devnet down`, it resumes with the same chain, validator and trainers.
 
-    Example: hydra-node devnet up --trainers 2
+    Example: hydra-node devnet up
     """
-    if trainers is None:
-        reject_without(context, "--trainers", "wallet", "keystore", "password_file")
-    user = "" if trainers is None else client.create_wallet(exist_ok=True)  # prompts before the slow part
     devnet, listen = client.devnet, client.config.listen
+    user = ""
+    if bare or (trainers is None and devnet.trainers is None):
+        reject_without(context, "--trainers", "wallet", "keystore", "password_file")
+    elif _is_wallet_chosen(client.session):
+        user = client.create_wallet(exist_ok=True)  # prompts before the slow part
     output.report(Busy("waiting for the devnet"))
     status = devnet.up(
-        chain=chain, trainers=trainers, block_time=block_time, port=port, share=share, listen=listen, user=user
+        chain=chain,
+        trainers=trainers,
+        bare=bare,
+        block_time=block_time,
+        port=port,
+        share=share,
+        listen=listen,
+        user=user,
     )
     then = "try: hydra-node devnet status"
     if status.shared:
@@ -64,7 +73,16 @@ def up(
         if user:
             text += f", and the wallet {client.session.wallet_name} is topped up with test tokens"
             funded = {"wallet": client.session.wallet_name, "address": user}
-        output.event("ready", f"{text}; next, see: hydra-node job create --help", workers=status.workers, **funded)
+        first_job = "hydra-node job create --model mlp --data TABLE.csv --label COLUMN --out my-model"
+        output.event("ready", f"{text}; next, try: {first_job}", workers=status.workers, **funded)
+    else:
+        output.note("this devnet is bare; for a validator and trainers, run: hydra-node devnet up --trainers 2")
+
+
+def _is_wallet_chosen(session: Session) -> bool:
+    """Return False if there are several wallets and none is the default. A restart must not then create another."""
+    names = [wallet.name for wallet in session.wallets.list()]
+    return bool(session.config.wallet) or not names or session.wallet_name in names
 
 
 def down(client: Client, output: Output) -> None:

@@ -79,10 +79,11 @@ def require_tokens(client: ChainClient, wei: int) -> None:
     tokens = client.token.balance_of(client.address)
     # An interrupted run of the same command may have spent them. If it has not, the simulation reports the shortage.
     if tokens < wei and not (client.sender and client.sender.recently_interrupted()):
+        missing = client.currency.format(wei - tokens, "up")
         raise InvalidOptionError(
             f"insufficient balance: {client.address} has {client.currency.format(tokens)}",
             expected=f"at least {client.currency.format(wei, 'up')}",
-            remedy=funding_remedy(client.deployment.chain_id, client.address, client.currency.symbol),
+            remedy=funding_remedy(client.deployment.chain_id, client.address, client.currency.symbol, missing),
         )
 
 

@@ -35,6 +35,7 @@ from hydra_node.protocol.terms import (
 )
 from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.account import positive_amount, require_tokens
+from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
 from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.inviting import invite_once
@@ -224,6 +225,7 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     if policy.sealed:
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + offer.window)
         session.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
+    warn_if_unserved(session, offer, NO_TRAINERS)
     session.confirm(
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "
         f"validators, and pay an opening fee of {amount(client.escrow.opening_fee(offer.reward), 'up')}?"

@@ -18,6 +18,7 @@ from hydra_node.protocol.jobs.estimate import (
 )
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.listing import title_file
+from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.roles.sponsor.jobs import evaluation, summary
 from hydra_node.roles.sponsor.jobs.evaluate import records
@@ -153,6 +154,7 @@ def _review(session: Session, request: JobRequest, planned: JobPlan, price: Quot
     warn_of_terms(chain, planned, price, session.report)
     for trainer in planned.trainers:  # the list cannot be corrected once the job is open
         warn_if_unfunded(session, trainer)
+    warn_if_unserved(session, price.offer, Demand(planned.spec.min_trainers, price.terms.stake, planned.trainers))
     return shown
 
 

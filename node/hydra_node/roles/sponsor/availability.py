@@ -1,0 +1,132 @@
+"""Warns a sponsor, before it pays, of a job or campaign that nobody is there to serve.
+
+The chain shows who has staked, but not who is online, and a trainer may stake only when it joins. So a shortage is a
+warning and never an error, and the absence of a warning promises nothing.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts.projection import staked_wallets, validator_weights
+from hydra_node.chain.enums import Role
+from hydra_node.devnet import network_file, workers
+from hydra_node.devnet.network import Devnet
+from hydra_node.events import Notice, Topic
+from hydra_node.protocol.terms import Offer
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
+
+
+@dataclass(frozen=True, slots=True)
+class Demand:
+    """A job needs this many `trainers` with `stake` wei each. If it has `named` any addresses, only those count."""
+
+    trainers: int
+    stake: int
+    named: Sequence[str] = ()
+
+
+NO_TRAINERS = Demand(trainers=0, stake=0)
+"""The demand of a campaign, which needs only validators."""
+
+
+@dataclass(frozen=True, slots=True)
+class Supply:
+    """Who could serve a job.
+
+    Attributes:
+        validators: Addresses that can be drawn for its committee.
+        trainers: Addresses with the job's stake. Stake in other jobs counts, because it is released when they end.
+        stopped: Addresses of the workers of this machine's devnet that are not running.
+        devnet_trainers: How many trainers this machine's devnet is set to run, or None on any other network.
+    """
+
+    validators: frozenset[str]
+    trainers: frozenset[str]
+    stopped: frozenset[str] = frozenset()
+    devnet_trainers: int | None = None
+
+
+class Shortage(Enum):
+    """A reason why a job or campaign may never start."""
+
+    NO_VALIDATOR = auto()
+    VALIDATOR_STOPPED = auto()
+    TOO_FEW_TRAINERS = auto()
+
+
+def find_shortages(demand: Demand, supply: Supply) -> list[Shortage]:
+    """Return what a job or campaign lacks in order to start."""
+    shortages = []
+    if not supply.validators:
+        shortages.append(Shortage.NO_VALIDATOR)
+    elif supply.validators & supply.stopped:  # it is still drawn, so other validators may lack a quorum
+        shortages.append(Shortage.VALIDATOR_STOPPED)
+    if _count_trainers(demand, supply) < demand.trainers:
+        shortages.append(Shortage.TOO_FEW_TRAINERS)
+    return shortages
+
+
+def explain(shortage: Shortage, demand: Demand, supply: Supply, currency: Currency) -> str:
+    """Return a line that describes a shortage and its remedy."""
+    is_own_devnet = supply.devnet_trainers is not None
+    can_devnet_train = not demand.named and demand.stake <= workers.STAKE and demand.trainers <= workers.MAX_TRAINERS
+    # One command serves every shortage, and stops none of the trainers that the devnet already has.
+    trainers = max(supply.devnet_trainers or 0, demand.trainers if can_devnet_train else 0)
+    start_workers = f"run: hydra-node devnet up --trainers {trainers}"
+
+    if shortage is Shortage.VALIDATOR_STOPPED:
+        return f"the devnet's validator is not running; {start_workers}"
+    if shortage is Shortage.NO_VALIDATOR:
+        remedy = start_workers if is_own_devnet else "ask its operator for one, or see: hydra-validator run --help"
+        return f"this network has no validator; {remedy}"
+
+    needed = pluralize(demand.trainers, "named trainer" if demand.named else "trainer")
+    stake = currency.format(demand.stake, "up")
+    problem = f"the job needs {needed} with a stake of {stake}, but found {_count_trainers(demand, supply)}"
+    if is_own_devnet and can_devnet_train:
+        remedy = start_workers
+    elif is_own_devnet and not demand.named and demand.stake > workers.STAKE:
+        remedy = f"the devnet's trainers stake {currency.format(workers.STAKE)}, so lower --min-stake or --reward"
+    else:
+        remedy = f'others may yet stake and join, with: hydra-node stake-and-train --stake "{stake}"'
+    return f"{problem}; {remedy}"
+
+
+def warn_if_unserved(session: Session, offer: Offer, demand: Demand) -> None:
+    """Report one notice with any shortages, their remedies and what the sponsor could lose. It needs no wallet."""
+    supply = _read_supply(session, demand)
+    shortages = find_shortages(demand, supply)
+    if not shortages:
+        return
+    chain = session.reader
+    currency = chain.currency
+    loss = f"the opening fee of {currency.format(chain.escrow.opening_fee(offer.reward), 'up')}"
+    if Shortage.TOO_FEW_TRAINERS in shortages:  # the contract pays a committee for the time that it has waited
+        loss += f" and up to {currency.format(offer.validator_fee // 2, 'up')} for waiting validators"
+    lines = [
+        f"warning: the work may never start. You would lose {loss}; the rest is locked until you cancel or it expires",
+        *(f"  {explain(shortage, demand, supply, currency)}" for shortage in shortages),
+    ]
+    session.report(Notice("\n".join(lines), Topic.UNSERVED))
+
+
+def _count_trainers(demand: Demand, supply: Supply) -> int:
+    available = supply.trainers - supply.stopped
+    if demand.named:
+        available = available.intersection(demand.named)
+    return len(available)
+
+
+def _read_supply(session: Session, demand: Demand) -> Supply:
+    history = session.reader.history
+    history.refresh()
+    validators = frozenset(validator_weights(history))
+    trainers = staked_wallets(history, Role.TRAINER, demand.stake) if demand.trainers else frozenset()
+    folder = session.devnet_folder
+    devnet = network_file.read(folder)
+    if devnet is None or devnet.rpc != session.endpoint():
+        return Supply(validators, trainers)
+    return Supply(validators, trainers, workers.stopped_addresses(folder), Devnet(folder).trainers or 0)

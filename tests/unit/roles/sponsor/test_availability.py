@@ -1,0 +1,48 @@
+"""When a sponsor is warned that nobody would serve its escrow, and which remedy it is given."""
+
+from dataclasses import replace
+
+import pytest
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.devnet.workers import MAX_TRAINERS, STAKE
+from hydra_node.roles.sponsor.availability import NO_TRAINERS, Demand, Shortage, Supply, explain, find_shortages
+
+JOB = Demand(trainers=2, stake=100 * HYDRA_TOKEN.unit)
+EMPTY = Supply(validators=frozenset(), trainers=frozenset())
+DEVNET = Supply(validators=frozenset("v"), trainers=frozenset("abc"), devnet_trainers=3)
+
+
+@pytest.mark.parametrize(
+    ("demand", "supply", "expected"),
+    [
+        (JOB, DEVNET, []),
+        (JOB, EMPTY, [Shortage.NO_VALIDATOR, Shortage.TOO_FEW_TRAINERS]),
+        (NO_TRAINERS, EMPTY, [Shortage.NO_VALIDATOR]),
+        (JOB, replace(DEVNET, stopped=frozenset("a")), []),
+        (JOB, replace(DEVNET, stopped=frozenset("ab")), [Shortage.TOO_FEW_TRAINERS]),
+        (JOB, replace(DEVNET, validators=frozenset("vw"), stopped=frozenset("v")), [Shortage.VALIDATOR_STOPPED]),
+        (replace(JOB, named=["a", "b", "x"]), DEVNET, []),
+        (replace(JOB, named=["a", "x"]), DEVNET, [Shortage.TOO_FEW_TRAINERS]),
+    ],
+)
+def test_only_those_who_can_serve_are_counted(demand: Demand, supply: Supply, expected: list[Shortage]) -> None:
+    assert find_shortages(demand, supply) == expected
+
+
+@pytest.mark.parametrize(
+    ("demand", "supply", "remedy"),
+    [
+        (NO_TRAINERS, EMPTY, "hydra-validator run --help"),
+        (NO_TRAINERS, replace(DEVNET, stopped=frozenset("v")), "devnet up --trainers 3"),
+        (JOB, replace(EMPTY, devnet_trainers=0), "devnet up --trainers 2"),
+        (replace(JOB, trainers=4), DEVNET, "devnet up --trainers 4"),
+        (replace(JOB, trainers=4), replace(DEVNET, devnet_trainers=None), '--stake "100 HYDRA"'),
+        (replace(JOB, trainers=MAX_TRAINERS + 1), DEVNET, '--stake "100 HYDRA"'),
+        (replace(JOB, named=["x", "y"]), DEVNET, '--stake "100 HYDRA"'),
+        (replace(JOB, stake=STAKE + 1), replace(DEVNET, trainers=frozenset()), "lower --min-stake or --reward"),
+    ],
+)
+def test_the_remedy_fits_the_network(demand: Demand, supply: Supply, remedy: str) -> None:
+    lines = [explain(shortage, demand, supply, HYDRA_TOKEN) for shortage in find_shortages(demand, supply)]
+    assert lines and all(line.endswith(remedy) for line in lines)
