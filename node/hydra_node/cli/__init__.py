@@ -1,5 +1,4 @@
 """The `hydra-node` program. It may import every other package.
 
-Start at `main`, whose table names the function in `commands` behind each command. `console` holds what commands share,
-and `daemon` decides which process runs a wallet's node.
+Start at `main`, whose table names the function in `commands` behind each command. `console` holds what commands share.
 """

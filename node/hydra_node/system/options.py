@@ -215,7 +215,6 @@ class Option:
         return InvalidOptionError(f"{self.flag} is {shown!r}", expected=expected)
 
 
-@functools.cache
 def options_of(owner: type) -> Mapping[str, Option]:
     """Return the fields of an `Options` class by name."""
     return {field.name: _read_annotation(owner, field) for field in dataclasses.fields(owner)}
@@ -249,6 +248,7 @@ def _alternatives(annotation: Any) -> tuple[Any, ...]:
     return get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
 
 
+@functools.cache
 def _read_annotation(owner: type, field: dataclasses.Field[Any]) -> Option:
     if isinstance(field.type, str):  # `from __future__ import annotations` would silently turn all checks off
         raise TypeError(f'the type of {field.name} is a string; to leave it unchecked, write Annotated["...", Flag()]')

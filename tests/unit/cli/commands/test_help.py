@@ -14,6 +14,7 @@ from typer.testing import CliRunner
 
 from hydra_node.cli.main import app as node
 from hydra_validator.cli import app as validator
+from tests.support.paths import ROOT
 
 
 def commands_of(group: Any, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], Any]]:
@@ -51,6 +52,13 @@ def test_commands_are_discovered() -> None:
 
 def test_every_parameter_has_help() -> None:
     assert [(*path, each.name) for path, command in COMMANDS for each in command.params if not each.help] == []
+
+
+def test_some_guide_names_every_option() -> None:
+    pages = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name != "decisions"]
+    named = {flag for page in pages for flag in re.findall(r"--[\w-]+", page.read_text(encoding="utf-8"))}
+    options = {(*each.opts, *each.secondary_opts) for _, command in COMMANDS for each in command.params}
+    assert [flags for flags in options if flags[0].startswith("--") and named.isdisjoint(flags)] == []
 
 
 def test_the_main_help_describes_a_few_commands_and_names_all() -> None:
