@@ -14,7 +14,6 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from hydra_node.chain.contracts.ceilings import MEMORY_SHARE, USABLE_SHARE
 from hydra_node.compute.engine import frozen as frozen_files
 from hydra_node.compute.engine import tab_memory
 from hydra_node.compute.engine.profiler import LOCAL_VECTORS, TRAINER_VECTORS, executor_bytes, vector_bytes
@@ -24,6 +23,7 @@ from hydra_node.compute.exact.graph import Graph, Operator
 from hydra_node.compute.exact.recomputation import with_recomputation
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, Frozen, lossless_encoding
 from hydra_node.models.options import InvalidRequestError
+from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 
 MIN_COMPACT_SIZE = 1 << 12  # smaller matrices would save next to nothing
 QUANTIZING_OPERATIONS = 32  # multiply-adds that take as long as quantizing one weight

@@ -6,10 +6,10 @@ import shutil
 import psutil
 
 from hydra_node.chain.bindings.structs import Limits
-from hydra_node.chain.contracts.ceilings import USABLE_SHARE
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import QuotaExceededError
+from hydra_node.system.memory import USABLE_SHARE
 
 _OWN_ERRNOS = (errno.ENOSPC, errno.EDQUOT, errno.ENOMEM, errno.EIO, errno.EROFS)
 

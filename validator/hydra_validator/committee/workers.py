@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar
 import psutil
 from cachetools import LRUCache
 
-from hydra_node.chain.contracts.ceilings import MEMORY_SHARE
+from hydra_node.system.memory import MEMORY_SHARE
 from hydra_node.system.sandbox.confinement import NOTHING, Grant
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox
 

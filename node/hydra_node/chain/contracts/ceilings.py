@@ -10,11 +10,7 @@ from typing import Self
 
 from hydra_node.chain.bindings.structs import Limits
 from hydra_node.errors import HydraError
-
-USABLE_SHARE = 0.85
-"""The fraction of a nominal size that a machine must report. Firmware, graphics and the kernel keep part of "8 GB"."""
-MEMORY_SHARE = 2 / 3
-"""The fraction of a machine's reported memory that computations may use."""
+from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 
 
 class JobTooLargeError(HydraError):
