@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from hydra_node.daemon import pause
 from hydra_node.daemon.activity import NOT_RUNNING, Activity, TrainerState, publish
 from hydra_node.daemon.limits import LimitSource
-from hydra_node.daemon.owner_load import Demand, LoadMeter
+from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
@@ -56,7 +56,7 @@ class Governor(Availability):
         self._pause_reason = ""
         self._settings_error = ""
         self._meter = LoadMeter()
-        self._demand = Demand()
+        self._demand = OwnerDemand()
         self._activity = activity
         self._published = activity
         self._publishing = threading.Lock()

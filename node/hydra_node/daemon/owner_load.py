@@ -33,7 +33,7 @@ class Load(NamedTuple):
 
 
 @dataclass
-class Demand:
+class OwnerDemand:
     """Decides from a series of loads whether the owner needs the computer. It reads no clock."""
 
     _is_busy: bool = False

@@ -7,7 +7,7 @@ from itertools import groupby
 import psutil
 import pytest
 
-from hydra_node.daemon.owner_load import Demand, Load, LoadMeter
+from hydra_node.daemon.owner_load import Load, LoadMeter, OwnerDemand
 from hydra_node.system.processes import python_command, spawn
 
 BUSY, QUIET, SWAPPING = Load(1, 0.9, 0.5), Load(1, 0.1, 0.5), Load(1, 0.1, 0.01)
@@ -24,7 +24,7 @@ BUSY, QUIET, SWAPPING = Load(1, 0.9, 0.5), Load(1, 0.1, 0.5), Load(1, 0.1, 0.01)
     ],
 )
 def test_seconds_of_each_pause(loads: list[Load], pauses: list[int]) -> None:
-    demand = Demand()
+    demand = OwnerDemand()
     reasons = [demand.observe(load, 0.25) for load in loads]
     assert [len(list(seconds)) for reason, seconds in groupby(reasons) if reason] == pauses
 
