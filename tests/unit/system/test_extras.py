@@ -57,7 +57,7 @@ def test_the_base_roles_import_without_any_extra() -> None:
 def test_a_devnet_names_all_that_it_lacks_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
     monkeypatch.setitem(sys.modules, "eth", None)
-    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator,devnet\]".*--bare'):
+    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator,devnet\]".*`bare`'):
         Devnet(tmp_path).up()
     assert Devnet(tmp_path).status() is None
 
