@@ -1,11 +1,13 @@
 """The handle of a data campaign."""
 
+from os import PathLike
 from pathlib import Path
 
 from hydra_node.client.datasets import Dataset
 from hydra_node.client.escrow import Escrowed
 from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.frames import InMemoryData, to_frame
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
@@ -21,7 +23,7 @@ class Campaign(Escrowed[Dataset]):
 
     def submit(
         self,
-        file: str | Path,
+        data: str | Path | InMemoryData,
         *,
         columns: ReadOptions | None = None,
         license_name: str = "CC0-1.0",
@@ -32,10 +34,10 @@ class Campaign(Escrowed[Dataset]):
 
         This returns once the chain holds a commitment to the data. A background node reveals it when the commit phase
         ends, serves it and claims the reward, so the computer must stay on: otherwise the bond is lost. Submitting the
-        same file under the same license again resumes its submission.
+        same data under the same license again resumes its submission.
 
         Args:
-            file: A file or folder with items like the campaign's reference.
+            data: A file, folder, DataFrame or `datasets.Dataset` with items like the campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
             license_name: One of the licenses that the campaign accepts.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
@@ -44,9 +46,10 @@ class Campaign(Escrowed[Dataset]):
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
         """
+        source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
         number = workflow.submit(
-            self._session, self.number, Path(file), reading, license_name, invitation=invitation, wait=wait
+            self._session, self.number, source, reading, license_name, invitation=invitation, wait=wait
         )
         return Submission(self._session, number)
 

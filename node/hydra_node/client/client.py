@@ -387,15 +387,16 @@ class Client:
     def create_dataset(
         self, source: Source, *, columns: ReadOptions | None = None, license_name: str = "none"
     ) -> Dataset:
-        """Import a file, a folder, a hub dataset, a CID or the data of a campaign.
+        """Import a file, a folder, a hub dataset, a DataFrame, a `datasets.Dataset`, a CID or the data of a campaign.
 
         Peers can read the dataset while the wallet's node runs.
         """
         from hydra_node.client.datasets import Dataset
         from hydra_node.datasets.readers import ReadOptions
         from hydra_node.roles.participant import datasets
+        from hydra_node.roles.sponsor.campaigns import names
 
-        cid = datasets.create(self.session, self._resolve(source), columns or ReadOptions(), license_name)
+        cid = datasets.create(self.session, names.resolve(self.session, source), columns or ReadOptions(), license_name)
         return Dataset(self.session, cid)
 
     def dataset(self, cid: str) -> Dataset:
@@ -404,7 +405,7 @@ class Client:
 
         return Dataset(self.session, self._resolve(cid))
 
-    def _resolve(self, source: Source) -> str:
+    def _resolve(self, name: str) -> str:
         from hydra_node.roles.sponsor.campaigns import names
 
-        return names.resolve(self.session, source)
+        return str(names.resolve(self.session, name))

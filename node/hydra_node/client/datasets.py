@@ -16,7 +16,7 @@ class Dataset:
     """Rows that a job can train on. Get one from `Campaign.wait`, `Client.create_dataset` or `Client.dataset`.
 
     Attributes:
-        cid: Its content identifier, by which any peer can fetch and verify it.
+        cid: The dataset's content identifier, by which any peer can fetch and verify it.
     """
 
     _session: Session = field(repr=False)

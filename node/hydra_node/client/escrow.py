@@ -5,10 +5,7 @@ from collections.abc import Generator, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar
 
-from hydra_node.events import (
-    Event,
-    Listener,
-)
+from hydra_node.events import Event, Listener
 from hydra_node.roles.participant.escrow import appeal_round
 from hydra_node.roles.sponsor import escrow
 from hydra_node.session.session import Session
@@ -20,17 +17,17 @@ T = TypeVar("T")
 @api_class
 @dataclass(frozen=True)
 class Handle(ABC, Generic[T]):
-    """Something on chain that can be followed to its end. It holds no state, so any process can look it up again.
+    """A job, campaign or submission on chain. It holds no state, so any process can look it up again.
 
     Attributes:
-        number: Its ID.
+        number: The ID on chain. Jobs and campaigns share one sequence.
     """
 
     _session: Session = field(repr=False)
     number: int
 
     def wait(self, timeout: float | None = None) -> T:
-        """Serve its data until it has ended, collect what the wallet is owed, and return the result.
+        """Follow the job, campaign or submission to its end, collect what the wallet is owed, and return the result.
 
         `await handle` does the same. Interrupting either one cancels nothing on chain, and another call resumes.
 
@@ -60,7 +57,7 @@ class Escrowed(Handle[T]):
     """A job or a campaign."""
 
     def cancel(self) -> None:
-        """Cancel it as its sponsor, or end it if it is overdue. Work that has begun is still paid."""
+        """Cancel your job or campaign, or end it if it is overdue. Work that has begun is still paid."""
         escrow.cancel(self._session, self.number)
 
     def appeal(self) -> None:

@@ -13,6 +13,7 @@ from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -21,16 +22,16 @@ from hydra_node.system import filesystem
 _UNIXFS_CID = re.compile(r"(?:/ipfs/|ipfs://)?(Qm[1-9A-HJ-NP-Za-km-z]{44}|baf(?:yb|kr)ei[a-z2-7]{52})/?")
 
 
-def file_cid(source: str) -> Cid | None:
+def file_cid(source: str | Frame) -> Cid | None:
     """Return the CID if `source` names a file or directory in IPFS, as opposed to a path or a dataset manifest."""
-    match = _UNIXFS_CID.fullmatch(source)
+    match = _UNIXFS_CID.fullmatch(str(source))
     return Cid.parse(match[1]) if match else None
 
 
-def dataset_cid(source: str) -> Cid | None:
+def dataset_cid(source: str | Frame) -> Cid | None:
     """Return the CID if `source` names a dataset."""
-    is_dataset = re.fullmatch(r"baf[a-z2-7]{40,}", source) and not file_cid(source)
-    return Cid.parse(source) if is_dataset else None
+    is_dataset = re.fullmatch(r"baf[a-z2-7]{40,}", str(source)) and not file_cid(source)
+    return Cid.parse(str(source)) if is_dataset else None
 
 
 def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> sharded.DatasetReader:
@@ -46,7 +47,7 @@ def open_readable(ipfs: IpfsClient, cid: Cid, get_keys: KeyLookup = no_keys) -> 
 @contextmanager
 def scan(
     ipfs: IpfsClient,
-    source: str,
+    source: str | Frame,
     options: ReadOptions,
     report: Report,
     get_keys: KeyLookup = no_keys,
@@ -83,7 +84,7 @@ def _keeping_roles(columns: Sequence[Column], options: ReadOptions) -> ReadOptio
 
 
 @contextmanager
-def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
+def _local_copy(ipfs: IpfsClient, source: str | Frame, report: Report) -> Iterator[str | Frame]:
     """Yield a temporary download of `source` if it is a CID, and otherwise `source`."""
     cid = file_cid(source)
     if cid is None:
@@ -105,7 +106,7 @@ def _local_copy(ipfs: IpfsClient, source: str, report: Report) -> Iterator[str]:
 
 def create(
     ipfs: IpfsClient,
-    source: str,
+    source: str | Frame,
     options: ReadOptions,
     *,
     license_name: str,
@@ -116,7 +117,7 @@ def create(
 
     Args:
         ipfs: The node that stores the dataset.
-        source: A path, the CID of a file, directory or dataset, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
+        source: A path, data in memory, the CID of a file, directory or dataset, or `OWNER/NAME[:CONFIG]` on the hub.
         options: Overrides for what is otherwise inferred.
         license_name: License of the data. With "none", a copy of a dataset keeps its license.
         report: Receives progress and a description of what was read or left out.

@@ -11,6 +11,7 @@ from aiohttp.web import AbstractRouteDef
 from msgspec import Meta
 
 from hydra_node.chain.amounts import ETHER, Currency
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.client.client import Client
 from hydra_node.daemon.training import limit_source, train_within
@@ -101,14 +102,9 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
     node = WalletNode(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
-    for number in options.campaigns:
-        if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
-            require_job(chain, number, Kind.CAMPAIGN)
-    if options.job and options.job <= chain.escrow.job_count():
-        require_job(chain, options.job, Kind.TRAINING)
-    currency = chain.currency
-    budget = _relay_budget(options, currency)
-    least = positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)
+    _check_numbers(chain, options)
+    budget = _relay_budget(options, chain.currency)
+    least = _min_payout(options, chain.currency)
     stake = confirm_stake(session, chain, Role.TRAINER, options.stake)
     trains = bool(stake or options.job)
     terms = ComputeOptions(round(100 * options.commission), options.check_rate, options.newcomer_share)
@@ -162,3 +158,16 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
 def _relay_budget(options: GatewayOptions, currency: Currency) -> Cost:
     tokens = currency.parse(str(options.relay_budget))
     return Cost(tokens, round(options.gas_budget * ETHER.unit), options.disk_budget * 2**20)
+
+
+def _check_numbers(chain: ChainClient, options: GatewayOptions) -> None:
+    """Raise NoSuchJobError if a training job is named as a campaign, or the reverse."""
+    for number in options.campaigns:
+        if number <= chain.escrow.job_count():  # a higher number may belong to a campaign that opens later
+            require_job(chain, number, Kind.CAMPAIGN)
+    if options.job and options.job <= chain.escrow.job_count():
+        require_job(chain, options.job, Kind.TRAINING)
+
+
+def _min_payout(options: GatewayOptions, currency: Currency) -> int:
+    return positive_amount(options.min_payout, currency) if options.min_payout else currency.at_least(MIN_PAYOUT)

@@ -131,7 +131,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     with hydra_validator.run(vera, stake=900) as validating:
         next(event for event in validating.watch() if event.kind == "staked")
         wanted = CampaignRequest(
-            reference=tmp_path / "clean.csv",
+            reference=table[:300],
             columns=ReadOptions(label="target"),
             reward=100,
             commit_seconds=60,
@@ -139,7 +139,8 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
         )
         campaign = sponsor.create_campaign(wanted)
         assert sponsor.create_campaign(wanted).number == campaign.number and len(questions) == 1
-        number = ada.campaign(campaign.number).submit(tmp_path / "mine.csv").number
+        number = ada.campaign(campaign.number).submit(table[300:500]).number
+        assert ada.campaign(campaign.number).submit(tmp_path / "mine.csv").number == number
         assert ada.submission(number).status().state == "committed"
         with pytest.raises(TimeoutError):
             campaign.wait(timeout=1)
@@ -151,13 +152,25 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
         assert pq.read_table(tmp_path / "sold.parquet") == pq.read_table(tmp_path / "bought.parquet")[:accepted]
 
         training = TrainingOptions(steps=20, lr=0.01, min_trainers=1)
-        job = sponsor.create_job(JobRequest(model="mlp", data=campaign, reward=100, training=training))
+        job = sponsor.create_job(
+            JobRequest(
+                model="mlp",
+                data=[campaign, table[500:550]],
+                test=table[600:700],
+                columns=wanted.columns,
+                reward=100,
+                training=training,
+            )
+        )
         with tom.train(job.number, stake=100) as trainer:
             seen = list(job.watch())
             (done,) = [event for event in trainer.watch() if isinstance(event, events.Done)]
         assert job.verify()
     assert [event.steps for event in seen if isinstance(event, events.Progress)][-1] == 20
     assert done.claimed_wei == done.samples * job.status().rate_per_sample_wei > 0
+    assert questions[-1].startswith("Publish the data 'campaign:1', the DataFrame at index 1 and")
+    assert any(isinstance(event, events.Evaluated) for event in seen)
+    assert sponsor.evaluate(job) == sponsor.evaluate(job, test=table[600:700])
     assert not job.export(tmp_path / "unmeasured").metrics
     metrics = job.measure()
     assert metrics["after"]["accuracy"] > 0.5

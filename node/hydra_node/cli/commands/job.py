@@ -15,12 +15,13 @@ from hydra_node.cli.console.output import Output, labeled_state
 from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
-from hydra_node.client.jobs import Job, JobStatus
+from hydra_node.client.jobs import Job
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.participant.campaign_status import CampaignStatus
+from hydra_node.roles.participant.job_status import JobStatus
 from hydra_node.roles.participant.listing import UNAVAILABLE, kind_of
 
 

@@ -55,6 +55,10 @@ class SourceContext:
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     decimal_comma: bool = False
 
+    def declare_classes(self, schema: Any) -> None:
+        """Remember the class names in an Arrow schema."""
+        self.names |= {column: tuple(names.values()) for column, names in declared_classes(schema).items()}
+
 
 @dataclass
 class File:
@@ -221,20 +225,26 @@ def _row_group_bytes(metadata: Any) -> list[int]:
 
 
 def read_parquet(file: File) -> Records:
-    """Read Parquet, replacing Hugging Face `ClassLabel` indices with their names."""
+    """Read Parquet in batches of a bounded size."""
     with pq.ParquetFile(file.path, buffer_size=_BUFFER_BYTES, pre_buffer=False) as source:
-        _require_unique(source.schema_arrow.names)
-        classes = _declared_classes(source.schema_arrow)
-        file.context.names |= {name: tuple(names.values()) for name, names in classes.items()}
-        lists_of_objects = [each.name for each in source.schema_arrow if _is_list_of_objects(each.type)]
+        file.context.declare_classes(source.schema_arrow)
         size = min(256, 1 + _BUFFER_BYTES * source.metadata.num_rows // (1 + parquet_bytes(file.path)))
         # Every row of a batch may repeat a dictionary value as large as its row group.
         size = min(size, 1 + _MAX_BATCH_BYTES // (1 + max(_row_group_bytes(source.metadata), default=0)))
         limit = archives.FREE_BYTES + _MAX_PARQUET_RATIO * file.path.stat().st_size
-        for number, row in enumerate(_bounded_rows(source.iter_batches(size, use_threads=False), limit), 1):
-            named = {name: _name_classes(row[name], names) for name, names in classes.items()}
-            objects = {name: _without_nulls(row[name]) for name in lists_of_objects}
-            yield f"{file.name}, row {number}", row | named | objects
+        rows = _bounded_rows(source.iter_batches(size, use_threads=False), limit)
+        yield from arrow_records(source.schema_arrow, rows, file.name)
+
+
+def arrow_records(schema: Any, rows: Iterator[dict[str, Any]], source_name: str) -> Records:
+    """Turn the rows of an Arrow table into records, replacing Hugging Face `ClassLabel` indices with their names."""
+    _require_unique(schema.names)
+    classes = declared_classes(schema)
+    lists_of_objects = [each.name for each in schema if _is_list_of_objects(each.type)]
+    for number, row in enumerate(rows, 1):
+        named = {name: _name_classes(row[name], names) for name, names in classes.items()}
+        objects = {name: _without_nulls(row[name]) for name in lists_of_objects}
+        yield f"{source_name}, row {number}", row | named | objects
 
 
 def _is_list_of_objects(arrow_type: Any) -> bool:
@@ -250,7 +260,7 @@ def _without_nulls(value: Any) -> Any:
     return value
 
 
-def _declared_classes(schema: Any) -> dict[str, dict[int, str]]:
+def declared_classes(schema: Any) -> dict[str, dict[int, str]]:
     """Return the names by index for each column that Hugging Face's metadata calls a `ClassLabel` or a list of them."""
     info = json.loads((schema.metadata or {}).get(b"huggingface", "{}")).get("info", {})
     classes = {}

@@ -20,6 +20,7 @@ from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_e
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
+from hydra_node.datasets.readers.frames import Frame, read_split
 from hydra_node.system import file_names
 
 
@@ -91,9 +92,14 @@ _NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "fi
 """Columns that hold image paths only if the source has images."""
 
 
-def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) -> "Source":
+def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: Report) -> "Source":
     """Find and unpack the files of a path or hub dataset, using the folder `scratch`. Raises InvalidDataError."""
     extractor = Extractor(scratch)
+    context = SourceContext(report, options.encoding, options.sheet)
+    if isinstance(name, Frame):
+        in_memory = _FrameSource(name, context, extractor)
+        in_memory.find_files(options.split, options)
+        return in_memory
     path = Path(name).expanduser()
     split = options.split
     with reading(name):
@@ -105,13 +111,15 @@ def open_source(name: str, options: ReadOptions, scratch: Path, report: Report) 
             split = ""
         if path.is_file() and format_of(path) in ARCHIVES:
             path = extractor.extract(path)
-        source = Source(name, path, SourceContext(report, options.encoding, options.sheet), extractor)
+        source = Source(name, path, context, extractor)
         source.find_files(split, options)
     return source
 
 
 class Source:
     """The untyped records of a file or folder, which can be iterated repeatedly. Paths are relative to its root."""
+
+    _IMAGE_FOLDER = "the data's folder"
 
     def __init__(self, name: str, path: Path, context: SourceContext, extractor: Extractor) -> None:
         self.name = name
@@ -120,6 +128,7 @@ class Source:
         self._path = path
         self._is_folder = path.is_dir()
         self._root = (path if self._is_folder else path.parent).resolve()
+        self._files: dict[Path, File] = {}
         self._unlisted: set[Path] = set()  # the images beside a table to which no row has referred so far
         self._passes: list[Generator[Any]] = []
 
@@ -130,7 +139,9 @@ class Source:
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
+        self._find_image_columns(options)
 
+    def _find_image_columns(self, options: ReadOptions) -> None:
         names = Counter(each.name for each in self._unlisted)
         self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
         usual = _PATH_COLUMNS + _NAME_COLUMNS if self._unlisted else _PATH_COLUMNS
@@ -163,10 +174,7 @@ class Source:
                 if self._kind == "image":
                     yield file.name, {"image": _read_bytes(file.path), **label}
                 elif self._kind == "table":
-                    for where, record in TABLES[format_of(path)](file):
-                        for column in self._path_columns.intersection(record):
-                            record[column] = self._load_image(record[column], path, f"{where}, column {column!r}")
-                        yield where, record
+                    yield from self._with_images(TABLES[format_of(path)](file), path)
                 elif labeled_texts:
                     yield file.name, {"text": _read_bytes(file.path).decode(file.encoding), **label}
                 else:
@@ -248,6 +256,12 @@ class Source:
                 self._extractor.charge(excel.unpacked_bytes(plain))
         return File(plain, name, self.context)
 
+    def _with_images(self, records: Records, table: Path) -> Records:
+        for where, record in records:
+            for column in self._path_columns.intersection(record):
+                record[column] = self._load_image(record[column], table, f"{where}, column {column!r}")
+            yield where, record
+
     def _load_image(self, value: Any, table: Path, where: str) -> Any:
         """Replace an image path, which is relative to `table`, with the file's contents."""
         if not (isinstance(value, str) and value.lower().endswith(_IMAGES)) or "://" in value:
@@ -261,7 +275,8 @@ class Source:
         path = path or self._by_name.get(file_names.stored(value))
         if path is None:
             raise InvalidDataError(
-                f"{where}: there is no image {value!r} in the data's folder", remedy="fix the path or --drop the column"
+                f"{where}: there is no image {value!r} in {self._IMAGE_FOLDER}",
+                remedy="fix the path or --drop the column",
             )
         self._unlisted.discard(path.relative_to(self._root))
         data = _read_bytes(path)
@@ -278,6 +293,35 @@ class Source:
         names = sorted(map(_shown, paths))
         if names:
             self.context.report(f"left out {len(names):,} file(s) ({reason}): {abbreviate(names, 5)}")
+
+
+class _FrameSource(Source):
+    """The records of data in memory, which counts as a table in the current directory."""
+
+    _IMAGE_FOLDER = "the current directory"
+
+    def __init__(self, frame: Frame, context: SourceContext, extractor: Extractor) -> None:
+        super().__init__(frame.name, Path(), context, extractor)
+        self._splits = frame.splits
+
+    def find_files(self, split: str, options: ReadOptions) -> None:
+        """Choose the splits to read, and the columns that may refer to images."""
+        self._find_image_columns(options)
+        if split == "all" or (not split and len(self._splits) == 1):
+            return
+        wanted = split or "train"
+        if wanted not in self._splits:
+            choices = " or ".join(filter(None, [*self._splits, "all"]))
+            raise MissingSplitError(f"{self.name} has no split {wanted!r}", remedy=f"pass --split {choices}")
+        self.context.report(f"reading split {wanted!r} of {self.name} (available: {', '.join(self._splits)})")
+        self._splits = {wanted: self._splits[wanted]}
+
+    def _records(self) -> Generator[tuple[str, dict[str, Any]]]:
+        for split, table in self._splits.items():
+            name = f"{self.name}, split {split!r}" if split else self.name
+            self.context.declare_classes(table.schema)
+            with reading(name):
+                yield from self._with_images(read_split(table, name), Path())
 
 
 def _shown(path: Path) -> str:

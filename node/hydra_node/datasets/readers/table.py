@@ -17,6 +17,7 @@ from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Ro
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions, Report, column_roles, geotags, labels, values
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.profile import ColumnProfile, Form
 from hydra_node.datasets.readers.screening import PersonalDataScan
 from hydra_node.datasets.readers.sources import Source, open_source
@@ -34,12 +35,12 @@ _NOTES: dict[Form, str] = {
 
 @contextmanager
 def open_table(
-    source: str | Path, options: ReadOptions, report: Report, *, publishes: bool = False
+    source: str | Path | Frame, options: ReadOptions, report: Report, *, publishes: bool = False
 ) -> Iterator["Table"]:
     """Scan a file, folder, archive or hub dataset.
 
     Args:
-        source: A path, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
+        source: A path, data in memory, or `OWNER/NAME[:CONFIG]` on the Hugging Face Hub.
         options: Overrides for what is otherwise inferred.
         report: Receives progress and a description of what was read or left out.
         publishes: Whether the rows will leave this machine. Then `options.personal_data` applies, and photos lose
@@ -48,9 +49,11 @@ def open_table(
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
+    if not isinstance(source, Frame):
+        source = str(source)
     with filesystem.scratch_folder("hydra-data-") as scratch:
         # Both passes make the same observations. The cache reports each only once.
-        opened = open_source(str(source), options, scratch.resolve(), cache(report))
+        opened = open_source(source, options, scratch.resolve(), cache(report))
         with closing(opened):
             unused = opened.unused_option()
             if unused and publishes:

@@ -19,10 +19,10 @@ class SubmissionStatus:
         state: "committed", "revealed", "settled", "revoked", "missed" if it was not revealed in time, or "unavailable"
             if validators could not fetch it. A settled one keeps its bond. The chain does not say whether validators
             could score it; `Submission.wait` returns what they accepted.
-        reveal_until_at: The deadline, while it is still to be revealed.
-        items: Its number of items.
+        reveal_until_at: The deadline, while the data is still to be revealed.
+        items: The number of submitted items.
         claimed_wei: What its contributor has claimed from the campaign.
-        pay_expected_at: By when it should be paid unless somebody appeals, while that can be told.
+        pay_expected_at: The Unix time by which a pending submission should be paid unless somebody appeals.
     """
 
     submission: int

@@ -15,6 +15,7 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.events import Forgotten, Listener, Scored
@@ -43,9 +44,16 @@ from hydra_node.system.terminal import pluralize
 
 
 def submit(
-    session: Session, campaign: int, file: Path, columns: ReadOptions, license_name: str, *, invitation: str, wait: bool
+    session: Session,
+    campaign: int,
+    data: Path | Frame,
+    columns: ReadOptions,
+    license_name: str,
+    *,
+    invitation: str,
+    wait: bool,
 ) -> int:
-    """Commit to a file's items, unless that is done, and return the submission's number. See `Campaign.submit`."""
+    """Commit to the data, unless that is done, and return the submission's number. See `Campaign.submit`."""
     link_key = key_of(invitation, campaign) if invitation else None
     node = WalletNode(session)
 
@@ -71,7 +79,7 @@ def submit(
             await asyncio.to_thread(node.hand_over, report, campaign, number)
             return number
 
-    with open_table(file, columns, session.note, publishes=True) as table:
+    with open_table(data, columns, session.note, publishes=True) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if not is_committed:

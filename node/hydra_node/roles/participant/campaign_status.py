@@ -27,13 +27,13 @@ class CampaignStatus(EscrowStatus):
     """A campaign's escrow, deadlines and submissions.
 
     Attributes:
-        pay_expected_at: By when it should pay unless somebody appeals, while that can be told.
+        pay_expected_at: The Unix time by which the campaign should pay unless somebody appeals.
         submission_fee_wei: The least that a stranger's submission costs, besides its bond.
         items_wanted: How many ordinary items the reward pays for, if the policy is known.
         items_submitted: The items that contributors have committed to, out of at most `max_total_items`.
         items_promised: The most items that invited contributors are paid for before anybody else.
-        invitations: Those that are not revoked.
-        policy: What it asks for, or None if no peer provides that.
+        invitations: The invitations that are not revoked.
+        policy: What the campaign asks for, or None if no peer provides that.
         coverage: The items of each class and wanted group: in the reference and, once scored, submitted and accepted.
     """
 

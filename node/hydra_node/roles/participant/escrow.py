@@ -26,9 +26,9 @@ class EscrowStatus:
         state: "forming", "active", "settled" or "refunded".
         phase: What is happening, as a text for people.
         paid_wei: What workers and validators have been awarded so far.
-        refundable_at: The time by which it ends at the latest, while it has not.
-        retained_until_at: Until when validators keep its result.
-        declined: The reasons of the validators that have declined it, if any have.
+        refundable_at: The time by which the job ends at the latest, or None once it has ended.
+        retained_until_at: Until when validators keep the job's result.
+        declined: The reasons of the validators that have declined the job, if any have.
     """
 
     number: int

@@ -10,6 +10,7 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import (
     CampaignCreated,
     JobCreated,
@@ -26,14 +27,14 @@ def request_key(request: Any, currency: Currency, *inputs: str, **replaced: obje
 
     Args:
         request: An instance of `Options`. Fields at their default are omitted, so that new options change no key.
-        currency: That of its amounts, which count by their value.
-        *inputs: The fields that may name files or folders, which then count by their contents.
+        currency: The currency of the request's amounts, which count by their value.
+        *inputs: The fields that may hold paths or frames, which then count by their contents.
         **replaced: What stands in for fields that JSON cannot hold.
     """
     chosen = _chosen(request, currency, replaced)
     for name in chosen.keys() & inputs:
         sources = chosen[name] if isinstance(chosen[name], tuple) else [chosen[name]]
-        chosen[name] = [_contents(Path(str(each)).expanduser()) or each for each in sources]
+        chosen[name] = [_contents(each) or each for each in sources]
     return hashlib.sha256(json.dumps(chosen, sort_keys=True, default=str).encode()).hexdigest()
 
 
@@ -63,8 +64,11 @@ def _canonical(value: Any) -> Any:
     return value
 
 
-def _contents(path: Path) -> dict[str, str]:
-    """Return the digests of the regular files at or below `path`, by relative name. Hidden files do not count."""
+def _contents(source: str | Path | Frame) -> dict[str, str]:
+    """Return the digest of a frame, or those of the files at or below a path by name. Hidden files do not count."""
+    if isinstance(source, Frame):
+        return {"": source.digest}
+    path = Path(source).expanduser()
     names = (each.relative_to(path) for each in (path, *path.rglob("*")) if each.is_file())
     digests = {}
     for name in names:

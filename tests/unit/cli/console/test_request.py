@@ -3,12 +3,14 @@
 from pathlib import Path
 from unittest.mock import patch
 
+import pyarrow as pa
 import pytest
 
-from hydra_node import Client, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
+from hydra_node import Client, Config, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.roles.sponsor.campaigns.names import names_in
+from hydra_node.roles.sponsor.campaigns.names import as_list
 from hydra_node.roles.sponsor.jobs.create import job_key
+from hydra_node.roles.sponsor.jobs.inputs import resolve_inputs
 from tests.unit.cli.commands.test_help import COMMANDS
 
 CREATE = dict(COMMANDS)["hydra-node", "job", "create"]
@@ -19,7 +21,7 @@ def key_of(*arguments: str) -> str:
     with patch.object(Client, "create_job") as create_job, CREATE.make_context("create", list(arguments)) as context:
         CREATE.invoke(context)
     request = create_job.call_args.args[0]
-    return job_key(request, HYDRA_TOKEN, names_in(request.data))
+    return job_key(request, HYDRA_TOKEN, as_list(request.data))
 
 
 def key(data: Path, *options: str) -> str:
@@ -66,3 +68,13 @@ def test_every_source_counts_but_the_test_set_does_not(tmp_path: Path) -> None:
     assert key(Path("campaign:1"), f"--data={more}", "--test=test.csv", "--group-by=sex") == both
     more.write_text("2")
     assert len({both, key(Path("campaign:1"), f"--data={more}"), key(Path("campaign:1")), key(more)}) == 4
+
+
+def test_every_frame_counts_by_its_rows(tmp_path: Path) -> None:
+    def key_with(*values: int) -> str:
+        request = JobRequest(model="mlp", data=[pa.table({"x": [value]}) for value in values])
+        inputs = resolve_inputs(Client(Config(home=tmp_path)).session, request)
+        return job_key(request, HYDRA_TOKEN, list(inputs.sources.values()))
+
+    assert key_with(1, 2) == key_with(1, 2)
+    assert len({key_with(1), key_with(2), key_with(1, 2), key_with(3, 2), key_with(1, 3)}) == 5

@@ -1,13 +1,14 @@
-"""What a name for data stands for. Every command and method resolves `campaign:N` here."""
+"""What a name for data stands for. Every command and method resolves `campaign:N` and data in memory here."""
 
 import re
 from collections.abc import Sequence
 from os import PathLike
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from typing import Any, Protocol, runtime_checkable
 
 from hydra_node.chain.contracts.lifecycle import current_phase
 from hydra_node.chain.enums import Kind
+from hydra_node.datasets.readers.frames import Frame, InMemoryData, is_in_memory, to_frame
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE
@@ -24,37 +25,51 @@ class DataHandle(Protocol):
     def as_source(self) -> str: ...
 
 
-Source = str | Path | DataHandle
-"""A file or folder, a hub dataset, a CID, "campaign:N", or a handle."""
+Source = str | Path | DataHandle | InMemoryData
+"""A file or folder, a hub dataset, a CID, "campaign:N", a handle, a DataFrame or a `datasets.Dataset`."""
 
 _CAMPAIGN = "campaign:"
 
 
-def name_of(source: object) -> str:
-    """Return a source as it would be written on the command line. Raises InvalidOptionError for anything else."""
-    match source:
-        case DataHandle():
-            return source.as_source()
-        case str() | PathLike():
-            return str(source)
-    raise InvalidOptionError(
-        f"the data is of type {type(source).__name__}", expected="str or Path or Campaign or Dataset"
-    )
+def check_source(option: str, source: object) -> None:
+    """Raise InvalidOptionError unless the value of an option is a `Source`."""
+    if not (isinstance(source, str | PathLike | DataHandle) or is_in_memory(source)):
+        raise InvalidOptionError(
+            f"{option} is of type {type(source).__name__}",
+            expected="str or Path, a DataFrame, a datasets.Dataset, or a Campaign or Dataset handle",
+            remedy="put the rows in a DataFrame; arrays and torch datasets need your own module as a job's model",
+        )
 
 
-def names_in(data: object) -> list[str]:
-    """Return the names of one source or of a list of them, and nothing for data in memory."""
-    sources = data if isinstance(data, list | tuple) else [data]
-    if not all(isinstance(each, Source) for each in sources):
-        return []
-    return [name_of(each) for each in sources]
+def as_list(data: object) -> list[Any]:
+    """Return one source, or a list or tuple of them, as a list."""
+    return list(data) if isinstance(data, list | tuple) else [data]
 
 
-def resolve(session: Session, source: Source) -> str:
-    """Return the CID of a campaign's reviewed dataset, once the campaign has ended. Any other name stays as it is."""
+def resolve_all(session: Session, data: object) -> dict[str, str | Frame]:
+    """`resolve` one source or a list of them. The keys are the names that messages use."""
+    sources = as_list(data)
+    resolved: dict[str, str | Frame] = {}
+    for position, source in enumerate(sources):
+        if is_in_memory(source):
+            frame = to_frame(source, position if len(sources) > 1 else None)
+            resolved[frame.name] = frame
+        else:
+            resolved[_name_of(source)] = resolve(session, source)
+    return resolved
+
+
+def resolve(session: Session, source: Source) -> str | Frame:
+    """Return a source in the form that the readers take. Only a campaign needs a chain and a wallet.
+
+    A campaign becomes the CID of its reviewed dataset, once it has ended, and data in memory becomes a `Frame`.
+    """
+    check_source("the data", source)
+    if is_in_memory(source):
+        return to_frame(source)
     number = _campaign_number(source)
     if number is None:
-        return name_of(source)
+        return _name_of(source)
     client = session.signer
     require_job(client, number, Kind.CAMPAIGN)
     if not client.escrow.job(number).ended_at:
@@ -76,9 +91,13 @@ def declared_languages(session: Session, reference: Source, schema: ItemSchema, 
     return [code for code in policy.languages if code != NO_LANGUAGE]  # which can be found, but not declared
 
 
+def _name_of(source: Source) -> str:
+    return source.as_source() if isinstance(source, DataHandle) else str(source)
+
+
 def _campaign_number(source: Source) -> int | None:
     """Return the N of `campaign:N`, or None for any other name. Raises InvalidOptionError."""
-    name = name_of(source)
+    name = "" if is_in_memory(source) else _name_of(source)
     if not name.startswith(_CAMPAIGN):
         return None
     digits = name.removeprefix(_CAMPAIGN)

@@ -10,7 +10,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
 from hydra_node.roles.participant.account import Amount
-from hydra_node.system.options import COMMON, Flag, Options, require_type
+from hydra_node.system.options import COMMON, Flag, Options
 
 if TYPE_CHECKING:
     from hydra_node.roles.sponsor.campaigns.names import Source
@@ -86,6 +86,6 @@ class CampaignRequest(ScoringOptions):
     """Repeating a request resumes its campaign. To escrow a second reward, give a new name here."""
 
     def _validate(self) -> None:
-        from hydra_node.roles.sponsor.campaigns.names import Source  # imports pyarrow, which --help should not wait for
+        from hydra_node.roles.sponsor.campaigns.names import check_source  # --help should not wait for pyarrow
 
-        require_type("reference", self.reference, Source)
+        check_source("reference", self.reference)

@@ -10,6 +10,7 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, job_title
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.models.recipe import SmallModel
@@ -116,7 +117,7 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
     return _review(session, request, planned, quote(chain, request, planned))
 
 
-def job_key(request: JobRequest, currency: Currency, sources: list[str]) -> str:
+def job_key(request: JobRequest, currency: Currency, sources: list[str | Frame]) -> str:
     """Return the key by which a request that names its model finds its job again.
 
     The `sources` are its data after `names.resolve`, so that a changed review counts like an edited file.
@@ -163,8 +164,8 @@ def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: Tra
     amount = session.signer.currency.format(reward, "exact")
     published = "your module and its data"
     if inputs.sources:  # somebody else's job file can name any path on this machine
-        data = ", ".join(map(repr, inputs.sources))
-        published = f"the data {data} and the model {str(request.model)!r}"
+        shown = [name if isinstance(each, Frame) else f"the data {name!r}" for name, each in inputs.sources.items()]
+        published = f"{', '.join(shown)} and the model {str(request.model)!r}"
     session.confirm(f"Publish {published}, and escrow {amount} for {length}?")
 
 

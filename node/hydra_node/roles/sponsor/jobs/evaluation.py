@@ -14,6 +14,7 @@ from hydra_node.chain.enums import Kind
 from hydra_node.datasets import sharded
 from hydra_node.datasets.campaign_manifest import KeyLookup
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
@@ -35,8 +36,9 @@ _log = logging.getLogger(__name__)
 def locate(session: Session, test: names.Source, group_by: Sequence[str], options: ReadOptions) -> Holdout:
     """Describe a test set so that a later command finds it from any directory."""
     source = names.resolve(session, test)
-    path = Path(source).expanduser()
-    return Holdout(str(path.absolute()) if path.exists() else source, _columns(group_by), options)
+    if isinstance(source, str) and (path := Path(source).expanduser()).exists():
+        source = str(path.absolute())
+    return Holdout(source, _columns(group_by), options)
 
 
 def _columns(group_by: Sequence[str]) -> tuple[str, ...]:
@@ -45,7 +47,13 @@ def _columns(group_by: Sequence[str]) -> tuple[str, ...]:
 
 
 def check(
-    get_keys: KeyLookup, ipfs: IpfsClient, holdout: Holdout, *, dataset: Cid, sources: Iterable[str], report: Listener
+    get_keys: KeyLookup,
+    ipfs: IpfsClient,
+    holdout: Holdout,
+    *,
+    dataset: Cid,
+    sources: Iterable[str | Frame],
+    report: Listener,
 ) -> None:
     """Read a whole test set as its evaluation will, given the job's `dataset` and the `sources` of that. Blocking.
 
@@ -63,16 +71,22 @@ def check(
         rows = HoldoutRows.read(table, training.used_columns())
         groups = sum(len(set(grouping)) for grouping in rows.groupings(holdout.group_by))
     overlap = rows.count_in(training)
-    path = Path(holdout.source).resolve()
-    is_inside = path.exists() and any(path.is_relative_to(Path(each).expanduser().resolve()) for each in sources)
+    is_inside = any(_contains(each, holdout.source) for each in sources)
     if is_inside and overlap > len(rows.places) / 2:  # a folder's test split is inside it too, but is not trained on
         raise InvalidOptionError(
-            f"the test set {holdout.source} is part of the training data, which becomes public",
+            f"the test set ({holdout.source}) is part of the training data, which becomes public",
             remedy="move it out of --data",
         )
     note(f"{len(rows.places):,} row(s) in {groups or 1:,} group(s), which stay on this machine")
     for warning in rows.warnings(overlap):
         report(Notice(f"warning: {warning}", Topic.TEST_SET))
+
+
+def _contains(data: str | Frame, test: str | Frame) -> bool:
+    if isinstance(data, str) and isinstance(test, str):
+        path = Path(test).resolve()
+        return path.exists() and path.is_relative_to(Path(data).expanduser().resolve())
+    return isinstance(data, Frame) and isinstance(test, Frame) and data.digest == test.digest
 
 
 def remember(session: Session, number: int, holdout: Holdout) -> None:

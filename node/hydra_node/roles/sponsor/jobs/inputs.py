@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator
 from functools import partial
+from os import PathLike
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +19,7 @@ from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
 from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -47,13 +49,13 @@ class JobInputs(NamedTuple):
     """What the names in a request stand for.
 
     Attributes:
-        sources: The path, hub name or CID behind each name in the data. Empty for the arrays of a module.
+        sources: The path, hub name, CID or frame behind each name in the data. Empty for the arrays of a module.
         holdout: The test set, if there is one.
         trainers: The distinct addresses of the named trainers, sorted.
         get_keys: Finds the keys of a sealed test set.
     """
 
-    sources: dict[str, str]
+    sources: dict[str, str | Frame]
     holdout: records.Holdout | None
     trainers: list[str]
     get_keys: KeyLookup = no_keys
@@ -70,7 +72,9 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
     trainers = sorted({session.address_of(each) for each in request.trainers})
     _check_trainers(len(trainers), request.training.min_trainers)
 
-    sources = {name: names.resolve(session, name) for name in names.names_in(request.data)}
+    sources = {}
+    if isinstance(request.model, str | Path):  # for a module, even a `datasets.Dataset` holds finished samples
+        sources = names.resolve_all(session, request.data)
     if sources and all(map(importing.dataset_cid, sources.values())):
         _reject_reading_options(request)
 
@@ -112,11 +116,10 @@ def check_out(request: JobRequest, out: Path) -> None:
         )
     check_destination(out)
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
-    paths = list(names.names_in(request.data))
+    # The test set is no part of the key, but it is read after the export.
+    paths = [str(each) for each in (*names.as_list(request.data), request.test) if isinstance(each, str | PathLike)]
     if isinstance(request.model, str | Path) and str(request.model) not in tuple(SmallModel):
         paths.append(str(request.model))
-    if request.test is not None:
-        paths.append(str(request.test))  # no part of the key, but it is read after the export
     for name in paths:
         if out.resolve().is_relative_to(Path(name).expanduser().resolve()):
             raise InvalidOptionError(

@@ -110,15 +110,18 @@ class JobRequest(Options):
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""
         from hydra_node.roles.sponsor.campaigns import names  # imports pyarrow, which --help should not wait for
 
-        is_source = bool(names.names_in(self.data))
+        sources = names.as_list(self.data)
         if isinstance(self.model, str | Path):
-            if self.loss or self.padding or not is_source:
+            if self.loss or self.padding:
                 raise InvalidOptionError(
-                    "a loss, padding and data in memory need your own module as the model",
-                    remedy="pass an nn.Module, or save the data to a file and leave out the loss",
+                    "a loss and padding need your own module as the model", remedy="pass an nn.Module, or remove them"
                 )
+            if not sources:
+                raise InvalidOptionError("--data is empty", expected="at least one source")
+            for source in sources:
+                names.check_source("--data", source)
             return
-        if self.loss is None or is_source:
+        if self.loss is None or all(isinstance(each, str | Path | names.DataHandle) for each in sources):
             raise InvalidOptionError("a module needs a loss, and its data as arrays or a torch dataset")
         if self.test is not None:
             raise InvalidOptionError(

@@ -6,6 +6,7 @@ from dataclasses import replace
 from hydra_node.datasets import combining, importing, sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -13,7 +14,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 
 def gather(
     ipfs: IpfsClient,
-    sources: Mapping[str, str],
+    sources: Mapping[str, str | Frame],
     options: ReadOptions,
     *,
     license_name: str,

@@ -32,7 +32,7 @@ class ReviewedSubmission:
     """One submission. `kept`, `flagged`, `dropped` and `rejected` count its items by state.
 
     Attributes:
-        number: Its place in the campaign, from 1.
+        number: The submission's place in the campaign, from 1.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
         is_dropped: Whether the sponsor dropped it as a whole.
@@ -59,11 +59,11 @@ class ReviewedItem:
     """One item of a submission.
 
     Attributes:
-        index: Its place in the submission, from 0.
+        index: The item's place in the submission, from 0.
         state: "kept", "flagged", "dropped" or "rejected". Only kept items are in the dataset.
         reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
         flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
-        row: Its cells by column, with a photo as PNG bytes. A stranger wrote them, so print them with `repr`.
+        row: The cells by column, with a photo as PNG bytes. A stranger wrote them, so print them with `repr`.
             None for a rejected item that is sealed or malformed, or whose whole submission was rejected.
     """
 

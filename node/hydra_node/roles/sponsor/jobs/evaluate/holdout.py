@@ -12,6 +12,7 @@ from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
 from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs.evaluate import groups
@@ -31,6 +32,11 @@ def open_holdout(
     Raises:
         InvalidDataError: The source is unreadable or too large.
     """
+    if isinstance(holdout.source, Frame) and not holdout.source.splits:
+        raise InvalidDataError(
+            f"the test set was {holdout.source}, which is not in this process's memory",
+            remedy="pass it again: Client.evaluate(job, test=...)",
+        )
     options = holdout.options
     for label in with_role(trained, "label"):
         if "," in label.name:  # several columns of 0 and 1, which are merged as they are read

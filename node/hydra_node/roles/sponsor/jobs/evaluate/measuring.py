@@ -69,7 +69,7 @@ def measure(
     label = next((column.name for column in with_role(latest.trained, "label")), "")
     parts = groups.divide(common, groups.by_name(label, latest.classes), groupings)
     first, *others = runs
-    name = Path(holdout.source).name
+    name = Path(str(holdout.source)).name
     return [_outcome(name, parts, first, None), *(_outcome(name, parts, run, first) for run in others)]
 
 

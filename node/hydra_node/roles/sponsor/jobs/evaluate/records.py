@@ -2,13 +2,16 @@
 
 import hashlib
 import logging
-from dataclasses import dataclass
+from collections import deque
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.frames import Frame
+from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
 from hydra_node.system import filesystem
 
@@ -18,24 +21,49 @@ Metrics = dict[str, dict[str, float]]
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
 
+KEPT_FRAMES = 16
+_frames = deque[Frame](maxlen=KEPT_FRAMES)
+"""The latest test sets that were given in memory. Their rows are private, so they are never written to disk."""
+
 
 @dataclass(frozen=True)
 class Holdout:
-    """A test set: its absolute path, hub name or CID, the columns that define its groups, and how to read it."""
+    """A test set: its absolute path, hub name, CID or frame, the columns that define its groups, and how to read it."""
 
-    source: str
+    source: str | Frame
     group_by: tuple[str, ...]
     options: ReadOptions
 
 
+@dataclass
+class _StoredHoldout:
+    """A `Holdout` as it is decoded. msgspec refuses the bounds on the optional fields of `ReadOptions`."""
+
+    source: str | Frame
+    group_by: tuple[str, ...]
+    options: Any
+
+    def __post_init__(self) -> None:
+        self.options = ReadOptions(**self.options)
+
+
 def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:
     """Remember where a job's test set is. The spec identifies the job, which may have no number yet."""
+    if isinstance(holdout.source, Frame):
+        if holdout.source not in tuple(_frames):
+            _frames.append(holdout.source)
+        holdout = replace(holdout, source=replace(holdout.source, splits={}))
     _save(_file(home, "test-sets", spec_hash), holdout)
 
 
 def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
-    """Return what `save_holdout` has stored, if anything."""
-    return _load(_file(home, "test-sets", spec_hash), Holdout)
+    """Return what `save_holdout` has stored, if anything. A frame that this process does not hold has no splits."""
+    stored = _load(_file(home, "test-sets", spec_hash), _StoredHoldout)
+    if stored is None:
+        return None
+    held = tuple(_frames)  # a copy, because another thread may add one
+    source = next((frame for frame in held if frame == stored.source), stored.source)
+    return Holdout(source, stored.group_by, stored.options)
 
 
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
@@ -73,6 +101,7 @@ def _load(file: Path, kind: type[T]) -> T | None:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)
     except FileNotFoundError:
         return None
-    except (OSError, msgspec.DecodeError, RecursionError) as error:  # an export must not fail because of an evaluation
+    except (OSError, msgspec.DecodeError, HydraError, RecursionError) as error:
+        # An export must not fail because of an evaluation.
         _log.warning("ignoring %s: %s", file, error)
         return None
