@@ -57,6 +57,7 @@ nav:
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md
       - how-to/run-a-gateway.md
+      - how-to/train-locally.md
       - how-to/fine-tune.md
       - how-to/python.md
       - how-to/custom-model.md

@@ -28,7 +28,7 @@ from hydra_node.system.memory import MEMORY_SHARE, USABLE_SHARE
 MIN_COMPACT_SIZE = 1 << 12  # smaller matrices would save next to nothing
 QUANTIZING_OPERATIONS = 32  # multiply-adds that take as long as quantizing one weight
 JOB_SHARE = MEMORY_SHARE * USABLE_SHARE
-"""Of a machine's nominal memory, what a job may use. It is the share from which a deployment's ceiling follows."""
+"""The fraction of a machine's nominal memory that a job may use. A deployment's ceiling uses the same."""
 
 
 @dataclass(frozen=True)

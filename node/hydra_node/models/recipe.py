@@ -47,10 +47,10 @@ class Traits(NamedTuple):
     """What is known about a task without importing torch.
 
     Attributes:
-        preprocessor: Its class in the package `tasks`, as "module:Class".
+        preprocessor: The task's class in the package `tasks`, as "module:Class".
         label_kind: The kind of its label column; None if it generates text.
         head: Selects the model class from `transformers.MODEL_FOR_<head>_MAPPING`.
-        pipeline: Its name in `transformers.pipeline`; empty if there is none.
+        pipeline: The task's name in `transformers.pipeline`; empty if there is none.
         pipeline_options: The arguments that the pipeline needs, as the model card prints them.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
     """

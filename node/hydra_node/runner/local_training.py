@@ -106,7 +106,8 @@ def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, repor
             _save(file, state)
             saved_at = time.monotonic()
         taken = state.step - first_step
-        if is_last or taken == 1 or now >= reported_at + PROGRESS_SECONDS:
+        interval = min(PROGRESS_SECONDS + (now - started) / 10, CHECKPOINT_SECONDS)  # a long run needs fewer lines
+        if is_last or taken == 1 or now >= reported_at + interval:
             report(_progress(spec, state.step, statistics.fmean(losses), step_seconds=(now - started) / taken))
             reported_at = now
             losses.clear()

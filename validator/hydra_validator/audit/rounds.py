@@ -18,11 +18,7 @@ from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS
 from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
-from hydra_node.protocol.jobs.segments import (
-    InvalidStepError,
-    SignedStep,
-    check_signed,
-)
+from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner.accusations import Judgment
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.settlement import Holdings, JudgedAccusation, PaidSegment, Reports, RoundInputs

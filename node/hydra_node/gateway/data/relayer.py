@@ -50,11 +50,7 @@ from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import commit_authorization, find_admission, redemption_message
-from hydra_node.roles.contributor.submit import (
-    Opening,
-    new_opening,
-    prepare_items,
-)
+from hydra_node.roles.contributor.submit import Opening, new_opening, prepare_items
 from hydra_node.web.cache import DocumentCache
 
 log = logging.getLogger(__name__)

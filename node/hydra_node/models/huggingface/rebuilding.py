@@ -104,7 +104,7 @@ class _Model:
         file: The tensors of the traced module.
         stored_names: The name in `file` of each tensor. Elsewhere, names are those of the model without adapters.
         skeleton: The model, with placeholders for its weights.
-        placeholders: Its tensors that a checkpoint holds. Tied ones appear once.
+        placeholders: The model's tensors that a checkpoint holds. Tied ones appear once.
         scaled: The output layer's tensors, if they were scaled.
         adapted: peft's wrapper of the skeleton, once there is one.
     """

@@ -25,11 +25,7 @@ from cachetools import FIFOCache, TTLCache
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.blockstore.fetching import first_error
 from hydra_node.ipfs.blockstore.store import BlockStore
-from hydra_node.ipfs.errors import (
-    ContentNotFoundError,
-    MalformedNodeError,
-    StorageError,
-)
+from hydra_node.ipfs.errors import ContentNotFoundError, MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.threads import to_store_thread

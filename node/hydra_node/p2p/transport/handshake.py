@@ -28,13 +28,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from cryptography.x509.oid import NameOID
 
 from hydra_node.p2p.address import MAX_ADDRESS_TEXT, Endpoint, PeerAddress, unmap_ipv4
-from hydra_node.p2p.errors import (
-    HandshakeFailedError,
-    InvalidAddressError,
-    NotAdmittedError,
-    PeerError,
-    WrongPeerError,
-)
+from hydra_node.p2p.errors import HandshakeFailedError, InvalidAddressError, NotAdmittedError, PeerError, WrongPeerError
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 from hydra_node.p2p.transport.frames import decode_body
 from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES

@@ -25,9 +25,7 @@ from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.languages import others_among
-from hydra_node.protocol.campaigns.policy import (
-    CampaignPolicy,
-)
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import decode_text, to_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.claims import final_result

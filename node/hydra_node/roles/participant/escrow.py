@@ -9,11 +9,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase, opening, retained_until
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.events import (
-    Appealed,
-    Listener,
-    WaitingForCommittee,
-)
+from hydra_node.events import Appealed, Listener, WaitingForCommittee
 from hydra_node.roles.participant.account import job_name, require_tokens
 from hydra_node.session.session import Session
 

@@ -9,13 +9,7 @@ from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
-from hydra_node.events import (
-    Canceled,
-    Listener,
-    Notice,
-    Refunded,
-    Topic,
-)
+from hydra_node.events import Canceled, Listener, Notice, Refunded, Topic
 from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee

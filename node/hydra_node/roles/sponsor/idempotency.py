@@ -11,10 +11,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.events import (
-    CampaignCreated,
-    JobCreated,
-)
+from hydra_node.events import CampaignCreated, JobCreated
 from hydra_node.session.session import Session
 from hydra_node.system.options import options_of
 

@@ -11,10 +11,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.datasets import items
 from hydra_node.datasets.items import Item
-from hydra_node.events import (
-    CampaignCreated,
-    Listener,
-)
+from hydra_node.events import CampaignCreated, Listener
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference

@@ -19,12 +19,7 @@ from hydra_node.datasets.campaign_manifest import (
     no_keys,
 )
 from hydra_node.errors import HydraError
-from hydra_node.events import (
-    DatasetBuilt,
-    Listener,
-    Notice,
-    Topic,
-)
+from hydra_node.events import DatasetBuilt, Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange

@@ -14,9 +14,7 @@ from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.models.recipe import SmallModel
-from hydra_node.protocol.jobs.estimate import (
-    check_ceilings,
-)
+from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved

@@ -17,22 +17,15 @@ from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, require_absent
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import (
-    WEIGHTS_FILE,
-)
-from hydra_node.models.saving import (
-    read_recipe,
-    save_model,
-)
+from hydra_node.models.recipe import WEIGHTS_FILE
+from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.jobs.evaluate import records, wording
 from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
 from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_stages
-from hydra_node.roles.sponsor.jobs.model_card import (
-    render_card,
-)
+from hydra_node.roles.sponsor.jobs.model_card import render_card
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session

@@ -11,15 +11,7 @@ from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
-from hydra_node.events import (
-    JobCreated,
-    JobSettled,
-    Listener,
-    ModelPinned,
-    Notice,
-    Progress,
-    Topic,
-)
+from hydra_node.events import JobCreated, JobSettled, Listener, ModelPinned, Notice, Progress, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host

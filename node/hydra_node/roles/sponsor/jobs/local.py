@@ -26,6 +26,7 @@ from hydra_node.roles.sponsor.jobs.plan import plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.runner.local_training import train_alone
+from hydra_node.session import config
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
@@ -50,9 +51,11 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
 
 
 def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExported:
-    """Plan a request, train it on all cores, and save the model as `out`. Another call resumes."""
+    """Plan a request, train it, and save the model as `out`. Another call resumes."""
     request = _for_this_machine(session, request)
     check_out(request, out)
+    setting = config.current(session.config.home).get("threads")
+    threads = config.parse_setting("threads", setting) if setting else joblib.cpu_count()
     inputs = resolve_inputs(session, request)
 
     async def work(report: Listener) -> ModelExported:
@@ -64,7 +67,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
             with _locked(folder), if_interrupted(report, hint):
                 spec = _first_spec(folder, planned.spec)
                 summary.show_local(planned._replace(spec=spec), report)
-                checkpoint = await train_alone(ipfs, spec, folder, joblib.cpu_count(), report)
+                checkpoint = await train_alone(ipfs, spec, folder, threads, report)
                 trained = TrainedModel(None, spec, checkpoint, is_own=True)
                 exported = await _measure_and_export(ipfs, trained, inputs, out, report)
             filesystem.discard(folder)

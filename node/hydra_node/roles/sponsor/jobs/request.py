@@ -43,7 +43,7 @@ class PaymentOptions(Options):
 
 @dataclass(frozen=True, kw_only=True)
 class JobRequest(Options):
-    """A model to train, its data and the reward. The rest is inferred. The model and the data become public.
+    """A model to train, its data and the reward. The rest is inferred. A paid job publishes the model and data.
 
     The fields, with those of `columns`, `training` and `payment`, are also the flags of `job create` and the keys of a
     job file.

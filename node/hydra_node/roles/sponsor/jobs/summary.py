@@ -17,12 +17,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Plan, Topic
 from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import (
-    RELAYED_SHARE,
-    ResourceEstimate,
-    estimate,
-    relay_seconds,
-)
+from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, relay_seconds
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
