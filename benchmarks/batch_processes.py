@@ -33,6 +33,7 @@ from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.planner import POLICIES
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples, SampleSource
+from hydra_node.compute.engine.manifest import NO_SEQUENCES, Bucket
 from hydra_node.compute.engine.model import FlatModel, Gradient, Model
 from hydra_node.compute.engine.program import Counts, load_program
 from hydra_node.compute.engine.throttle import Throttle
@@ -40,6 +41,7 @@ from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, Wor
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.models import builtin, packaging
+from hydra_node.models.memory_plan import Budget
 from hydra_node.models.recipe import SmallModel
 from hydra_node.p2p.host import Host
 from hydra_node.system import allocator
@@ -116,7 +118,8 @@ def write_network(folder: Path) -> tuple[list[Path], Counts]:
     with seeded(0):
         module = builtin.build(SmallModel.CNN, (8, 8), classes=10)
     folder.mkdir(parents=True)
-    counts = packaging.package(folder, module, builtin.network_loss, FEEDS, micro_batch=MICRO_BATCH)
+    traced = packaging.trace(module, builtin.network_loss, FEEDS, [Bucket.of(NO_SEQUENCES, MICRO_BATCH)])
+    counts = traced.write(folder, traced.fastest_plan(Budget()))
     return list(folder.iterdir()), counts
 
 

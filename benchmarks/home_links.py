@@ -201,7 +201,7 @@ def job_options(folder: Path, case: str, arguments: argparse.Namespace) -> list[
         (model / "config.json").write_text(json.dumps(GPT))
         data.write_text(json.dumps({"text": arguments.text.read_text(encoding="utf-8")}))
         slowest = int(min(link.rate for link in TRAINERS))
-        overrides = {"optimizer": {"name": "muon", "momentum": 0.6}, "min_link_speed": slowest}
+        overrides = {"min_link_speed": slowest}
         job_file.write_text(tomlkit.dumps({"spec": overrides | arguments.spec}))
         options |= {"model": model, "data": data, "file": job_file, "validation-split": 0.05}
     given = arguments.create if case == "lora" else []

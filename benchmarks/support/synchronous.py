@@ -43,7 +43,7 @@ class Baseline:
         kept = {name: value for name, value in spec.optimizer.to_dict().items() if name not in LOCAL_FIELDS}
         settings = spec.optimizer.from_dict(kept | changes)
         synchronous = {"optimizer": settings, "local": None, "steps": steps, "max_grad_norm": MAX_GRAD_NORM}
-        optimizer = optimizers.build(spec.replace(**synchronous), model.program.hidden_matrices())
+        optimizer = optimizers.build(spec.replace(**synchronous))
         sampler = Sampler(spec.seed, len(self._train))
         for step in range(steps):
             batch = self._train.draw(sampler, [(step * self.batch, (step + 1) * self.batch)])

@@ -32,7 +32,7 @@ class _OptimizerSpec(Document, frozen=True, kw_only=True, tag_field="name"):
 
     @property
     def name(self) -> str:
-        """The optimizer's name in a spec: "sgd", "adamw" or "muon"."""
+        """The optimizer's name in a spec: "sgd" or "adamw"."""
         return str(self.__struct_config__.tag)
 
 
@@ -42,23 +42,15 @@ class SgdSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="sgd"):
     momentum: Fraction = 0.9
 
 
-class _AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True):
+class AdamWSpec(_OptimizerSpec, frozen=True, kw_only=True, tag="adamw"):
+    """Adam with decoupled weight decay."""
+
     beta1: Fraction = 0.9
     beta2: Fraction = 0.999
     eps: Annotated[float, Meta(gt=1e-12, le=1.0)] = 1e-8
 
 
-class AdamWSpec(_AdamWSpec, frozen=True, kw_only=True, tag="adamw"):
-    """Adam with decoupled weight decay."""
-
-
-class MuonSpec(_AdamWSpec, frozen=True, kw_only=True, tag="muon"):
-    """Muon with `momentum` for hidden layer weights and AdamW for all other parameters."""
-
-    momentum: Fraction = 0.95
-
-
-OptimizerSpec = SgdSpec | AdamWSpec | MuonSpec
+OptimizerSpec = SgdSpec | AdamWSpec
 
 
 class LocalSteps(Document, frozen=True, kw_only=True):

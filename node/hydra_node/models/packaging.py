@@ -8,7 +8,7 @@ import torch
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
-from hydra_node.compute.engine.manifest import NO_SEQUENCES, Bucket
+from hydra_node.compute.engine.manifest import Bucket
 from hydra_node.compute.engine.program import SCORES, Counts, Graphs, write_program
 from hydra_node.compute.exact import tracing
 from hydra_node.compute.exact.graph import Array
@@ -26,7 +26,6 @@ class TracedProgram(NamedTuple):
     graphs: Mapping[int, Graphs]
     trainable: Mapping[str, Array]
     frozen: Mapping[str, Frozen]
-    hidden: Sequence[str]
 
     def fastest_plan(self, budget: Budget) -> MemoryPlan:
         """Return the fastest plan that fits a budget. Raises InvalidRequestError if there is none."""
@@ -44,26 +43,8 @@ class TracedProgram(NamedTuple):
             frozen=self.frozen,
             encodings=plan.encodings,
             cache_weights=plan.cache_weights,
-            hidden=self.hidden,
             targets_per_sample=targets_per_sample,
         )
-
-
-def package(
-    folder: Path,
-    module: nn.Module,
-    loss: tracing.Loss,
-    feeds: Sequence[Feed],
-    *,
-    micro_batch: int,
-    buckets: Sequence[int] = (NO_SEQUENCES,),
-) -> Counts:
-    """Write the fastest program of a module into an existing folder, whatever its memory.
-
-    `buckets` are lengths, each of which gets `micro_batch` rows. The other arguments are as for `trace`.
-    """
-    traced = trace(module, loss, feeds, [Bucket.of(length, micro_batch) for length in buckets])
-    return traced.write(folder, traced.fastest_plan(Budget()))
 
 
 def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets: Sequence[Bucket]) -> TracedProgram:
@@ -88,7 +69,7 @@ def trace(module: nn.Module, loss: tracing.Loss, feeds: Sequence[Feed], buckets:
         gradient, evaluation = _trace_bucket(module, loss, batch)
         graphs[bucket.length] = Graphs(gradient.graph, evaluation.graph)
         frozen |= gradient.constants | evaluation.constants
-    return TracedProgram(feeds, buckets, graphs, trainable, frozen, _hidden_weights(module))
+    return TracedProgram(feeds, buckets, graphs, trainable, frozen)
 
 
 def _trace_bucket(module: nn.Module, loss: tracing.Loss, batch: tracing.Batch) -> tuple[tracing.Traced, tracing.Traced]:
@@ -109,10 +90,3 @@ def _placeholder_batch(feeds: Sequence[Feed], rows: int, length: int) -> dict[st
     """Tracing reads only shapes and types."""
     types = {"int32": torch.int64, "float32": torch.float32}
     return {feed.name: torch.zeros((rows, *feed.sample_shape(length)), dtype=types[feed.dtype]) for feed in feeds}
-
-
-def _hidden_weights(module: nn.Module) -> list[str]:
-    """Return the matrices that Muon suits: all but embeddings and those of the first and the last layer."""
-    embeddings = {layer.weight for layer in module.modules() if isinstance(layer, nn.Embedding)}
-    matrices = [(name, each) for name, each in module.named_parameters() if each.dim() >= 2]
-    return [f"state/{name}" for name, each in matrices[1:-1] if each.requires_grad and each not in embeddings]

@@ -44,10 +44,7 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
     codec = CODECS[spec.codec]
     sent = quantize(computed.vector, codec, rounding_key(state.step, ranges))
     result = quantize(sent, codec, rounding_key(state.step))
-    # A cancellation within the update would leave a state that belongs to no step.
-    cancelable = cancellation_check.set(lambda: None)
     state.apply(result, state.sampler_state.after(shares, [_TRAINER], spec.global_batch))
-    cancellation_check.reset(cancelable)
     return computed.loss
 
 

@@ -72,7 +72,6 @@ def trace_program(
         graphs[bucket] = Graphs(gradient.graph, evaluation.graph)
         constants |= gradient.constants | evaluation.constants
     trainable, frozen = tracing.state(module)
-    matrices = [name for name, tensor in trainable.items() if tensor.ndim > 1]
     with tempfile.TemporaryDirectory() as folder:
         counts = write_program(
             Path(folder),
@@ -81,7 +80,6 @@ def trace_program(
             graphs=graphs,
             trainable=trainable,
             frozen=frozen | constants,
-            hidden=matrices[:-1],
         )
         files = [MemoryFile(path.name, path.read_bytes()) for path in Path(folder).iterdir()]
     return load_program(digits_spec(**fields | counts._asdict()), files)

@@ -47,9 +47,9 @@ def updates_digest() -> str:
 
 
 def job_digest(program: Program, device: str = "cpu", threads: int = 1) -> str:
-    """Train a digits program as two trainers would, with Muon, local steps, clipping and 4-bit vectors."""
+    """Train a digits program as two trainers would, with AdamW, local steps, clipping and 4-bit vectors."""
     settings = {
-        "optimizer": {"name": "muon", "lr": 1e-2} | SCHEDULE,
+        "optimizer": {"name": "adamw", "lr": 1e-2} | SCHEDULE,
         "local": {"steps": 2},
         "codec": "int4",
         "max_grad_norm": 0.1,

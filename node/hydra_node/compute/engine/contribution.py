@@ -64,7 +64,7 @@ def _pseudo_gradient(
     """Take the inner steps of one outer `step`, and return how far they moved the parameters, negated."""
     spec = model.program.spec
     first_step = step * spec.inner_steps
-    inner = optimizers.build_inner(spec, model.program.hidden_matrices(), model.threads, first_step)
+    inner = optimizers.build_inner(spec, model.threads, first_step)
     initial = model.vector()
     loss = 0.0
     trace = empty_trace()

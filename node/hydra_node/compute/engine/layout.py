@@ -10,7 +10,6 @@ import numpy as np
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.manifest import Bucket, ProgramManifest, cut
 from hydra_node.compute.exact.graph import Array
-from hydra_node.compute.optim.muon import Matrix
 from hydra_node.compute.optim.optimizers import Vector, unflatten
 from hydra_node.compute.spec import EngineSpec
 
@@ -56,17 +55,6 @@ class ProgramLayout(ABC):
     def unflatten(self, vector: Vector, prefix: str = "") -> dict[str, Vector]:
         """Return a view of each parameter's part of a flat vector, named `prefix` + the parameter's name."""
         return unflatten(vector, self.shapes(), prefix)
-
-    def hidden_matrices(self) -> list[Matrix]:
-        """Return where the weights of the hidden layers lie in the flat vector, for Muon."""
-        matrices = []
-        start = 0
-        for parameter in self.manifest.parameters:
-            if parameter.hidden:
-                rows = parameter.shape[0]
-                matrices.append(Matrix(start, rows, parameter.size // rows))
-            start += parameter.size
-        return matrices
 
     def buckets_of(self, samples: Samples) -> list[Bucket]:
         """Return the bucket of each of the samples' `micro_batches`."""

@@ -25,18 +25,10 @@ NO_SEQUENCES = 0
 
 
 class Parameter(Document, frozen=True, kw_only=True):
-    """A trainable tensor. A graph reads it as `state/<name>` and computes `gradient/<name>`.
-
-    `hidden` marks the weight of a hidden layer, whose update Muon orthogonalizes.
-    """
+    """A trainable tensor. A graph reads it as `state/<name>` and computes `gradient/<name>`."""
 
     name: Name
     shape: Annotated[tuple[Dimension, ...], Meta(max_length=8)]
-    hidden: bool = False
-
-    def _validate(self) -> None:
-        if self.hidden and len(self.shape) < 2:
-            raise ValueError(f"the hidden weight {self.name!r} is not a matrix")
 
     @property
     def size(self) -> int:

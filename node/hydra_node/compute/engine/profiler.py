@@ -21,7 +21,7 @@ from hydra_node.compute.exact.backends import memory_bytes
 from hydra_node.compute.exact.graph import Graph
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.optim.optimizers import build_inner
-from hydra_node.compute.spec import EngineSpec, MuonSpec, total_parameter_count
+from hydra_node.compute.spec import EngineSpec, total_parameter_count
 from hydra_node.errors import HydraError
 
 MAX_TYPICAL_BATCH = 256  # a larger one has hardly less padding
@@ -77,8 +77,6 @@ def working_bytes(program: Program) -> int:
 
     graphs = [graph for pair in program.graphs.values() for graph in pair]
     training += executor_bytes(graphs, program.manifest.encodings, program.manifest.cache_weights)
-    if isinstance(spec.optimizer, MuonSpec):
-        training += max((matrix.working_bytes for matrix in program.hidden_matrices()), default=0)
     return max(loading, training)
 
 
@@ -249,7 +247,7 @@ def _typical_inner_batch(spec: EngineSpec) -> int:
 
 
 def _inner_step_seconds(model: Model) -> float:
-    """Return the time of a local step apart from its gradient. With Muon or small batches, it can dominate."""
-    optimizer = build_inner(model.program.spec, model.program.hidden_matrices(), model.threads)
+    """Return the time of a local step apart from its gradient. With small batches, it can dominate."""
+    optimizer = build_inner(model.program.spec, model.threads)
     update = partial(optimizer.update, 0, model.vector(), model.parameters)  # any gradient takes as long
     return min(timeit.repeat(update, number=1, repeat=2))  # the first call faults in the optimizer's memory

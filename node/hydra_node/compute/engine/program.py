@@ -4,7 +4,7 @@ A program is a folder of data that the sponsor traced (see docs/reference/traini
 `load_program` checks it against the spec, so running it costs at most its counted operations and memory.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -30,13 +30,13 @@ from hydra_node.compute.exact.execution_trace import TRACE_SIZE, with_trace
 from hydra_node.compute.exact.graph import Array, DType, Graph, InvalidGraphError, TensorType
 from hydra_node.compute.exact.weights import Encoding, Frozen
 from hydra_node.compute.optim.optimizers import Vector
-from hydra_node.compute.spec import EngineSpec, MuonSpec
+from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.errors import HydraError
 
 MAX_MANIFEST_BYTES = 8 << 20
 MAX_GRAPH_BYTES = 128 << 20  # of all graphs together
-MAX_OPERATIONS = 1 << 45  # of one micro-batch or optimizer step: some minutes on one core
+MAX_OPERATIONS = 1 << 45  # of one micro-batch: some minutes on one core
 SHARD_BYTES = 128 << 20  # reading a file of weights briefly takes twice its size
 SCORES = ("loss", "correct", "targets")
 _REMEDY = "choose another job, or create this one again"
@@ -155,10 +155,7 @@ def load_program(spec: EngineSpec, files: Iterable[ProgramFile]) -> Program:
         input_types = _input_types(manifest, bucket)
         for graph in pair:
             _check_inputs(graph, input_types)
-    program = Program(spec, manifest, graphs, by_name)
-    if isinstance(spec.optimizer, MuonSpec):
-        _check_operations("a step of Muon", sum(matrix.operations for matrix in program.hidden_matrices()))
-    return program
+    return Program(spec, manifest, graphs, by_name)
 
 
 def write_program(
@@ -171,7 +168,6 @@ def write_program(
     frozen: Mapping[str, Frozen],
     encodings: Mapping[str, Encoding] | None = None,
     cache_weights: bool = True,
-    hidden: Collection[str] = (),
     targets_per_sample: float = 1.0,
 ) -> Counts:
     """Write a program into an existing folder. Equal arguments give identical files.
@@ -185,7 +181,6 @@ def write_program(
         frozen: The other weights and the graphs' constants, by input name.
         encodings: The encoding of each frozen weight that should take fewer than 32 bits; see `weights.encode`.
         cache_weights: Whether executors keep frozen weights in quantized form, which takes memory and saves time.
-        hidden: The keys of `trainable` whose updates Muon orthogonalizes.
         targets_per_sample: The constant that divides each sample's loss.
 
     Returns:
@@ -194,10 +189,7 @@ def write_program(
     Raises:
         HydraError: An argument is outside the limits of a manifest.
     """
-    parameters = [
-        {"name": name.removeprefix("state/"), "shape": tensor.shape, "hidden": name in hidden}
-        for name, tensor in trainable.items()
-    ]
+    parameters = [{"name": name.removeprefix("state/"), "shape": tensor.shape} for name, tensor in trainable.items()]
     entries = frozen_files.describe(frozen, encodings or {})
     fields: dict[str, object] = {"parameters": parameters, "feeds": feeds, "buckets": buckets}
     fields |= {"frozen": entries, "cache_weights": cache_weights, "targets_per_sample": targets_per_sample}
@@ -293,17 +285,13 @@ def _parse_graph(name: str, document: bytes) -> Graph:
         graph = Graph.from_bytes(document)
     except InvalidGraphError as error:
         raise HydraError(f"the program's {name} is invalid: {error}") from error
-    _check_operations(f"the program's {name}", graph.operations)
-    return graph
-
-
-def _check_operations(what: str, operations: int) -> None:
-    if operations > MAX_OPERATIONS:
+    if graph.operations > MAX_OPERATIONS:
         raise HydraError(
-            f"{what} takes {operations:,} operations",
+            f"the program's {name} takes {graph.operations:,} operations",
             expected=f"at most {MAX_OPERATIONS:,}",
             remedy="use a smaller model, shorter samples or a smaller micro-batch",
         )
+    return graph
 
 
 def _input_types(manifest: ProgramManifest, bucket: Bucket) -> dict[str, TensorType]:

@@ -5,19 +5,16 @@ used: `pow` and `cos` differ between math libraries.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
 
 from hydra_node.compute.optim import loops
-from hydra_node.compute.optim.muon import Matrix, orthogonalize
-from hydra_node.compute.spec import AdamWSpec, EngineSpec, LocalSteps, MuonSpec, OptimizerSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, EngineSpec, LocalSteps, OptimizerSpec, SgdSpec
 
 Vector = npt.NDArray[np.float32]
-
-ADAMW_UPDATE_RMS = 0.2  # typical value at a learning rate of 1 (Liu et al. 2025)
 
 
 @dataclass(eq=False)
@@ -29,7 +26,6 @@ class Optimizer:
             which is SGD with Nesterov momentum.
         size: The length of the parameter vector.
         steps: The length of the learning rate schedule, in steps.
-        hidden: The matrices that Muon orthogonalizes, in the order of the vector. Other algorithms ignore them.
         max_grad_norm: Limit on the L2 norm of each gradient; 0 disables it.
         threads: The CPU threads to use.
         first_step: The step of the first update, from which AdamW's bias correction counts.
@@ -39,7 +35,6 @@ class Optimizer:
     settings: OptimizerSpec | LocalSteps
     size: int
     steps: int
-    hidden: Sequence[Matrix] = ()
     max_grad_norm: float = 0.0
     threads: int = 1
     first_step: int = 0
@@ -60,14 +55,7 @@ class Optimizer:
                 lr = self._scheduled_lr(settings, step)
                 self._sgd(parameters, gradient, lr, settings.momentum, decay=settings.weight_decay, nesterov=False)
             case AdamWSpec():
-                self._adamw(settings, step, parameters, gradient, slice(None))
-            case MuonSpec():
-                done = 0
-                for matrix in self.hidden:
-                    self._adamw(settings, step, parameters, gradient, slice(done, matrix.start))
-                    self._muon(settings, step, parameters, gradient, matrix)
-                    done = matrix.stop
-                self._adamw(settings, step, parameters, gradient, slice(done, None))
+                self._adamw(settings, step, parameters, gradient)
 
     def _scheduled_lr(self, settings: OptimizerSpec, step: int) -> float:
         lr = settings.lr * min(1.0, (step + 1) / (settings.warmup + 1))
@@ -82,10 +70,8 @@ class Optimizer:
         factors = loops.SgdFactors(np.float32(lr), np.float32(momentum), np.float32(decay), nesterov)
         loops.run(loops.sgd, (parameters, gradient, self.slots["velocity"]), factors, self.threads)
 
-    def _adamw(
-        self, settings: AdamWSpec | MuonSpec, step: int, parameters: Vector, gradient: Vector, part: slice
-    ) -> None:
-        """Update one part of the vector with AdamW (Loshchilov and Hutter 2019, algorithm 2)."""
+    def _adamw(self, settings: AdamWSpec, step: int, parameters: Vector, gradient: Vector) -> None:
+        """Apply AdamW's update (Loshchilov and Hutter 2019, algorithm 2)."""
         lr = self._scheduled_lr(settings, step)
         updates = step + 1 - self.first_step
         factors = loops.AdamWFactors(
@@ -99,38 +85,20 @@ class Optimizer:
             step_size=np.float32(lr / (1.0 - _power(settings.beta1, updates))),
         )
         vectors = (parameters, gradient, self.slots["mean"], self.slots["square"])
-        loops.run(loops.adamw, [vector[part] for vector in vectors], factors, self.threads)
-
-    @np.errstate(all="ignore")
-    def _muon(self, settings: MuonSpec, step: int, parameters: Vector, gradient: Vector, matrix: Matrix) -> None:
-        """Update one matrix with orthogonalized Nesterov momentum (Jordan et al. 2024).
-
-        The update is scaled to AdamW's RMS, so that both share a learning rate (Liu et al. 2025, arXiv 2502.16982).
-        """
-        momentum = np.float32(settings.momentum)
-        velocity = matrix.view(self.slots["mean"])
-        velocity *= momentum
-        velocity += matrix.view(gradient)
-        update = orthogonalize(matrix.view(gradient) + velocity * momentum, self.threads)
-
-        lr = self._scheduled_lr(settings, step)
-        step_size = lr * ADAMW_UPDATE_RMS * math.sqrt(max(matrix.rows, matrix.columns))
-        weights = matrix.view(parameters)
-        weights *= np.float32(1.0 - lr * settings.weight_decay)
-        weights -= update * np.float32(step_size)
+        loops.run(loops.adamw, vectors, factors, self.threads)
 
 
-def build(spec: EngineSpec, hidden: Sequence[Matrix] = (), threads: int = 1) -> Optimizer:
+def build(spec: EngineSpec, threads: int = 1) -> Optimizer:
     """Create the optimizer of a job's replicated state: the spec's optimizer, or the outer optimizer with DiLoCo."""
     if spec.local is None:
-        return build_inner(spec, hidden, threads)
+        return build_inner(spec, threads)
     return Optimizer(spec.local, spec.parameters, spec.steps, max_grad_norm=spec.max_result_norm, threads=threads)
 
 
-def build_inner(spec: EngineSpec, hidden: Sequence[Matrix] = (), threads: int = 1, first_step: int = 0) -> Optimizer:
+def build_inner(spec: EngineSpec, threads: int = 1, first_step: int = 0) -> Optimizer:
     """Create the optimizer that a spec names, starting at `first_step`."""
     steps = spec.steps * spec.inner_steps
-    return Optimizer(spec.optimizer, spec.parameters, steps, hidden, spec.max_grad_norm, threads, first_step)
+    return Optimizer(spec.optimizer, spec.parameters, steps, spec.max_grad_norm, threads, first_step)
 
 
 def norm(vector: Vector) -> float:

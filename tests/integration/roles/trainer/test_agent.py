@@ -140,8 +140,7 @@ async def test_stake_and_train_imports_neither_transformers_nor_torch(
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "home"))
     async with World.start(tmp_path) as world:
         await start_validator(world)
-        muon = {"name": "muon", "lr": 0.01}
-        spec = await asyncio.to_thread(job_spec, world, 40, min_trainers=1, validation_split=0.1, optimizer=muon)
+        spec = await asyncio.to_thread(job_spec, world, 40, min_trainers=1, validation_split=0.1)
         await asyncio.to_thread(world.open_job, spec)
         monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")  # logs every import to stderr
         trainer = chaos.Trainer(world, A)

@@ -13,7 +13,7 @@ from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.workload import TrainingWorkload
 from hydra_node.compute.optim import optimizers
-from hydra_node.compute.spec import AdamWSpec, LocalSteps, MuonSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, LocalSteps, SgdSpec
 from tests.support.training.digits import digits_samples
 from tests.support.training.in_process_swarm import one_step
 from tests.support.training.programs import digits_program
@@ -27,9 +27,8 @@ def local_program(**fields: Any) -> Program:
     return digits_program(**defaults | fields)
 
 
-@pytest.mark.parametrize("optimizer", [ADAMW, MuonSpec(lr=1e-2, schedule="linear")])
-async def test_replicas_stay_identical_and_converge(optimizer: AdamWSpec | MuonSpec) -> None:
-    program = local_program(optimizer=optimizer)
+async def test_replicas_stay_identical_and_converge() -> None:
+    program = local_program()
     with (
         TrainingWorkload(FlatModel.of(program), SAMPLES, "a") as one,
         TrainingWorkload(FlatModel.of(program), SAMPLES, "b") as other,

@@ -130,7 +130,7 @@ def trained() -> TrainState:
     return state
 
 
-@pytest.mark.parametrize("name", ["sgd", "adamw", "muon"])
+@pytest.mark.parametrize("name", ["sgd", "adamw"])
 def test_every_nan_leads_to_the_same_state(name: str) -> None:
     digests = set()
     for bits in (0x7FC00000, 0xFFC00000, 0x7FC12345):

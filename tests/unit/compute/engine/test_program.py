@@ -31,7 +31,6 @@ from hydra_node.compute.engine.profiler import (
 from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.compute.exact.seeding import seeded
-from hydra_node.compute.optim.muon import Matrix, orthogonalize
 from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from tests.support.training.programs import MemoryFile, digits_program, trace_program, with_spec
@@ -237,7 +236,6 @@ def test_rejects_a_missing_or_malformed_file(name: str, data: bytes | None) -> N
         (lambda manifest: manifest["parameters"][0].update(shape=[2**30, 2**30]), "the program trains"),
         (lambda manifest: manifest["parameters"][0].update(name="other"), "disagree about the output"),
         (lambda manifest: manifest["parameters"][0].update(name="1.bias"), "same name"),
-        (lambda manifest: manifest["parameters"][1].update(hidden=True), "not a matrix"),
     ],
 )
 def test_rejects_a_manifest_that_does_not_match_the_graphs(change: Callable[[Any], object], message: str) -> None:
@@ -337,9 +335,3 @@ def test_an_admitted_program_takes_no_more_memory_than_was_counted(changes: Call
     counted = state_bytes(program.spec, vectors=0) + working_bytes(program)
     overhead = 1 << 20  # Python's objects, and each thread's scratch space
     assert 16 << 20 < peak_bytes(lambda: FlatModel.of(program).score(texts(8))) <= counted + overhead
-
-
-@pytest.mark.parametrize("shape", [(256, 256), (1, 1 << 16), (4096, 24)])
-def test_muon_takes_no_more_memory_than_was_counted(shape: tuple[int, int]) -> None:
-    update = np.ones(shape, np.float32)
-    assert update.nbytes + peak_bytes(lambda: orthogonalize(update)) <= Matrix(0, *shape).working_bytes + (1 << 18)

@@ -5,8 +5,7 @@ import pytest
 import torch
 
 from hydra_node.compute.optim import loops, optimizers
-from hydra_node.compute.optim.muon import Matrix
-from hydra_node.compute.spec import AdamWSpec, MuonSpec, SgdSpec
+from hydra_node.compute.spec import AdamWSpec, SgdSpec
 
 SGD = SgdSpec(lr=0.05, momentum=0.9, weight_decay=1e-3)
 ADAMW = AdamWSpec(lr=3e-3, weight_decay=1e-2)
@@ -90,14 +89,14 @@ def test_compiled_loops_round_every_operation_separately() -> None:
     assert np.stack([parameters, mean]).tobytes() == expected.tobytes()
 
 
-@pytest.mark.parametrize("settings", [SGD, ADAMW, MuonSpec(lr=1e-2)])
-def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec | MuonSpec) -> None:
+@pytest.mark.parametrize("settings", [SGD, ADAMW])
+def test_threads_do_not_change_an_update(settings: SgdSpec | AdamWSpec) -> None:
     size = 3 * loops.MIN_THREAD_ELEMENTS + 10_001
     gradient = np.random.default_rng(2).normal(size=size).astype(np.float32)
     results = set()
     for threads in (1, 3):
         parameters = np.ones(size, np.float32)
-        optimizer = optimizers.Optimizer(settings, size, 10, hidden=[Matrix(5, 90, 70)], threads=threads)
+        optimizer = optimizers.Optimizer(settings, size, 10, threads=threads)
         optimizer.update(0, parameters, gradient)
         assert (parameters != 1).mean() > 0.99
         results.add(parameters.tobytes())

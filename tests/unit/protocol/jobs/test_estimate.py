@@ -38,7 +38,6 @@ def test_a_validator_keeps_no_result_for_long() -> None:
     [
         {},
         {"optimizer": {"name": "sgd", "lr": 0.1}},
-        {"optimizer": {"name": "muon", "lr": 0.1}},
         {"local": {"steps": 2}},
     ],
 )

@@ -102,8 +102,8 @@ def test_the_advice_for_phones_names_only_options_that_apply() -> None:
 
 
 def test_throughput_includes_the_inner_optimizer() -> None:
-    """Validators size their windows by it, and Muon can take far longer than a small batch's gradient."""
-    program = digits_program(optimizer={"name": "muon", "lr": 0.01}, local={"steps": 8}, global_batch=32)
+    """Validators size their windows by it, and an update can take longer than a small batch's gradient."""
+    program = digits_program(optimizer={"name": "adamw", "lr": 0.01}, local={"steps": 8}, global_batch=32)
     with mock.patch.object(Optimizer, "update", side_effect=lambda *_: time.sleep(0.05)):
         assert measure(FlatModel.of(program), digits_samples()) < 40
 

@@ -111,9 +111,8 @@ def test_crafted_weights_are_verified_across_machines(name: str, setting: str, d
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("device", "threads"), MACHINES)
-@pytest.mark.parametrize("optimizer", ["adamw", "muon"])
-def test_chaotic_local_steps_are_verified_across_machines(optimizer: str, device: str, threads: int) -> None:
-    fields: dict[str, Any] = {"optimizer": {"name": optimizer, "lr": 0.3}, "local": {"steps": 60}}
+def test_chaotic_local_steps_are_verified_across_machines(device: str, threads: int) -> None:
+    fields: dict[str, Any] = {"optimizer": {"name": "adamw", "lr": 0.3}, "local": {"steps": 60}}
     assert_nobody_is_named(program((32, 32, 32), steps=2, global_batch=240, **fields), device, threads)
 
 
