@@ -91,36 +91,81 @@ class Topic(StrEnum):
     TEST_SET = auto()
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
     UNUSUAL_SCALE = auto()
+    # A contributor
+    FORGOTTEN = auto()  # a submission was revoked, and its keys were deleted on this machine
+    SUBMISSION_REVEALED = "revealed"  # validators can now fetch the data
     # A trainer
     AWAITING_COMMITTEE = auto()
     AWAITING_SETTLEMENT = auto()
     BANNED = auto()
+    BENCHMARK = auto()  # this machine's speed on a job's model
     LIAR_TRACED = auto()  # a gateway has found the browser that got it convicted
     EXPELLED = auto()
+    FETCHING = auto()  # a job's model and data are being downloaded
     HANDOVER_FAILED = auto()
     JOB_EXPIRED = auto()
     JOB_FAILED = auto()
     LEAVE_FAILED = auto()
     LEFT = auto()
+    LOW_SHARE = auto()  # the trainer contributes far fewer samples to each step than an equal share
     PASSED_OVER = auto()
     PAUSED = auto()
     PREFETCHED = auto()
     RESUMED = auto()
     SETTLEMENT_UNAVAILABLE = auto()
     WAITING = auto()
+    WORK_OMITTED = auto()  # the swarm has left out so many of this trainer's samples that it pauses
     # Whoever verifies a job
     INVALID_CERTIFICATE = auto()
     NOBODY_TO_ACCUSE = auto()
+    REPLAYING = "progress"
+    # Of `TokensMoved`
+    APPEALED = auto()  # paid for a jury to repeat a round
+    CLAIMED = auto()  # the reward for work or data has reached the wallet
+    COLLECTED = auto()  # fees, refunds and bonds have reached the wallet
+    RELEASED = auto()  # stake that jobs or accusations had allocated is free again
+    SENT = auto()
+    STAKED = auto()
+    WITHDRAWN = auto()  # unbonded stake has returned to the wallet
+    # Of a `Deadline`
+    CANCELED = auto()  # the sponsor has canceled a job, whose work is paid until then
+    PROPOSED = auto()  # a campaign's scores can be appealed until then
+    RESULT_ADVERSE = auto()  # a result that slashes or underpays this trainer can be appealed until then
+    WAITING_FOR_COMMITTEE = auto()  # validators can accept the job until then
+    # Of `DatasetStored`
+    DATASET_BUILT = "dataset"  # the items that a campaign's review keeps, together with its reference
+    DATASET_CREATED = "created"  # imported from local data
+    DATASET_EXPORTED = "pulled"  # written to a file or folder
+    DATASET_UNSEALED = "opened"  # a public copy of a sealed dataset
 
 
 class Notice(Event, frozen=True):
-    """A change or a warning that has no figures. Its `kind` is its `topic`."""
+    """A change or a warning. Its `kind` is its `topic`, and subclasses add figures."""
 
     topic: StrEnum
 
     @property
     def kind(self) -> str:
         return self.topic.value
+
+
+class TokensMoved(Notice, frozen=True):
+    """The wallet has paid, received, staked or freed `amount_wei`, as the `topic` says."""
+
+    amount_wei: int
+
+
+class Deadline(Notice, frozen=True):
+    """Something is possible until `until_at`, such as an appeal. The `topic` says what."""
+
+    until_at: int
+
+
+class DatasetStored(Notice, frozen=True):
+    """This machine has the dataset `cid` with this many `items`. The `topic` says how it came about."""
+
+    cid: str
+    items: int
 
 
 class Note(Event, frozen=True):
@@ -140,13 +185,6 @@ def show(event: Event) -> None:
 # Tokens
 
 
-class Staked(Event, frozen=True):
-    """Tokens were added to the wallet's stake in a `role`."""
-
-    amount_wei: int
-    role: str = "trainer"
-
-
 class Unstaking(Event, frozen=True):
     """Stake has begun to unbond, and can be withdrawn from `ready_at` on."""
 
@@ -155,48 +193,10 @@ class Unstaking(Event, frozen=True):
     ready_at: int
 
 
-class Withdrawn(Event, frozen=True):
-    """Unbonded stake has returned to the wallet."""
-
-    amount_wei: int
-    role: str
-
-
-class Sent(Event, frozen=True):
-    """Tokens were transferred to `address`."""
-
-    amount_wei: int
-    address: str
-
-
-class Claimed(Event, frozen=True):
-    """The reward for work or data has reached the wallet."""
-
-    amount_wei: int
-
-
-class Collected(Event, frozen=True):
-    """Fees, refunds and bonds have reached the wallet."""
-
-    amount_wei: int
-
-
-class Released(Event, frozen=True):
-    """Stake that jobs or accusations had allocated is free again."""
-
-    amount_wei: int
-
-
 class Pending(Event, frozen=True):
     """A result that may pay this wallet becomes final at `final_at`, unless it is appealed."""
 
     final_at: int
-
-
-class Appealed(Event, frozen=True):
-    """This wallet has paid for a jury to repeat a round."""
-
-    fee_wei: int
 
 
 # The node
@@ -277,12 +277,6 @@ class CampaignCreated(Event, frozen=True):
     resumed: bool = False
 
 
-class WaitingForCommittee(Event, frozen=True):
-    """Validators have until `until_at` to accept the job."""
-
-    until_at: int
-
-
 class Progress(Event, frozen=True):
     """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce."""
 
@@ -293,12 +287,6 @@ class JobSettled(Event, frozen=True):
     """A training job has ended in the `state` SETTLED or REFUNDED."""
 
     state: str
-
-
-class Canceled(Event, frozen=True):
-    """The sponsor has canceled a job. Work is still paid until `work_end_at`."""
-
-    work_end_at: int
 
 
 class Refunded(Event, frozen=True):
@@ -333,30 +321,6 @@ class Evaluated(Event, frozen=True):
     outcome: dict[str, Any]
 
 
-class DatasetBuilt(Event, frozen=True, tag="dataset"):
-    """The `items` that a campaign's review keeps are stored, together with its reference, as the dataset `cid`."""
-
-    campaign: int
-    cid: str
-    items: int
-
-
-class DatasetCreated(Event, frozen=True, tag="created"):
-    """Local data was imported as the dataset `cid`."""
-
-    cid: str
-    items: int
-    bytes: int
-
-
-class DatasetExported(Event, frozen=True, tag="pulled"):
-    """A dataset was written to `path`."""
-
-    cid: str
-    items: int
-    path: str
-
-
 class DatasetRenewed(Event, frozen=True, tag="renewed"):
     """The dataset `cid` is a copy from which this many revoked submissions were `removed`."""
 
@@ -365,20 +329,7 @@ class DatasetRenewed(Event, frozen=True, tag="renewed"):
     removed: int
 
 
-class DatasetUnsealed(Event, frozen=True, tag="opened"):
-    """The dataset `cid` is a public copy of a sealed one."""
-
-    cid: str
-    items: int
-
-
 # Contributors
-
-
-class Forgotten(Event, frozen=True):
-    """A submission was revoked, and this many of its `keys` were deleted on this machine."""
-
-    keys: int
 
 
 class SubmissionCommitted(Event, frozen=True, tag="committed"):
@@ -405,18 +356,6 @@ class RevealInterrupted(RevealDue, frozen=True, tag="interrupted"):
     """The wait for the reveal was interrupted, so another call or a node must make it."""
 
 
-class SubmissionRevealed(Event, frozen=True, tag="revealed"):
-    """Validators can now fetch the data."""
-
-    cid: str
-
-
-class Proposed(Event, frozen=True):
-    """The committee has scored the campaign. Its result can be appealed until `appeal_until_at`."""
-
-    appeal_until_at: int
-
-
 class BondSettled(Event, frozen=True):
     """A submission's bond was `returned`, or else burned."""
 
@@ -440,18 +379,6 @@ class TrainerStarted(Event, frozen=True):
     """A trainer is online under the peer ID `peer`."""
 
     peer: str
-
-
-class Fetching(Event, frozen=True):
-    """A job's model and data are being downloaded."""
-
-    bytes: int
-
-
-class Benchmark(Event, frozen=True):
-    """This machine's speed on a job's model."""
-
-    samples_per_s: float
 
 
 class Joined(Event, frozen=True):
@@ -501,31 +428,11 @@ class Step(Event, frozen=True, kw_only=True):
     digest: str
 
 
-class LowShare(Event, frozen=True):
-    """The trainer contributes far fewer `samples` to each step than an `equal_share`."""
-
-    samples: float
-    equal_share: float
-    reason: str
-
-
-class WorkOmitted(Event, frozen=True):
-    """The swarm has left out so many of this trainer's samples that it pauses."""
-
-    omitted: int
-
-
 class Trained(Event, frozen=True):
     """The last step is committed, and leads to the state with this `digest`."""
 
     steps: int
     digest: str
-
-
-class ResultAdverse(Event, frozen=True):
-    """A proposed result slashes or underpays this trainer. It can be appealed until `appeal_end`."""
-
-    appeal_end: int
 
 
 class PaySettled(Event, frozen=True, tag="round_settled"):
@@ -621,14 +528,6 @@ class Verifying(Event, frozen=True):
     step: int
     stop: int
     source: str
-
-
-class Replaying(Event, frozen=True, tag="progress"):
-    """A replay has reached `step`."""
-
-    step: int
-    stop: int
-    left_seconds: int
 
 
 class Verified(Event, frozen=True):

@@ -13,7 +13,7 @@ from hydra_node.daemon.background import Mode
 from hydra_node.daemon.enrollment import Enrollment, lasting_password_file
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import AwaitingFunds, Busy, Staked, VolunteerStarted
+from hydra_node.events import AwaitingFunds, Busy, TokensMoved, Topic, VolunteerStarted
 from hydra_node.protocol.jobs.registration import stake_up_to
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant import networks
@@ -152,7 +152,7 @@ def _stake(session: Session, wanted: Amount) -> int:
     signer = session.signer  # this may ask for the password, so it precedes the spinner
     session.report(Busy("waiting for the chain"))
     added = stake_up_to(signer, total - account.allocated)
-    session.report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
+    session.report(TokensMoved(f"staked {client.currency.format(added)}", Topic.STAKED, added))
     return total
 
 

@@ -13,7 +13,7 @@ from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import Busy, Listener, Notice, Replaying, Topic
+from hydra_node.events import Busy, Listener, Notice, Topic
 from hydra_node.ipfs.blockstore import tags
 from hydra_node.p2p.host import Host
 from hydra_node.protocol import settlements
@@ -50,7 +50,7 @@ class _ProgressLines:
         self.next_line_at = now + PROGRESS_SECONDS
         left = round((now - self.started) * (self.stop - done) / (done - self.first))
         text = f"replayed {done:,} of {self.stop:,} steps; about {timedelta(seconds=left)} left"
-        self.listener(Replaying(text, done, self.stop, left))
+        self.listener(Notice(text, Topic.REPLAYING))
 
 
 @dataclass(frozen=True)
@@ -211,14 +211,8 @@ class JobVerification:
         def is_judged(_job: object) -> bool:
             return outcome_of(self.client.history, accused) is not AccusationOutcome.OPEN
 
-        with if_interrupted(
-            self.report,
-            Notice(
-                "the bond is lost unless validators get the evidence: repeat the command",
-                Topic.INTERRUPTED,
-                job=self.number,
-            ),
-        ):
+        warning = "the bond is lost unless validators get the evidence: repeat the command"
+        with if_interrupted(self.report, Notice(warning, Topic.INTERRUPTED, job=self.number)):
             await lifecycle.wait_for(self.client, self.number, is_judged, "the accusation was judged")
         outcome = outcome_of(self.client.history, accused)
         text = f"the accusation {outcome}"

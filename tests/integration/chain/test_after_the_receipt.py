@@ -14,7 +14,7 @@ from hydra_node.chain.tx.outbox import Outbox
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.errors import HydraError
-from hydra_node.events import Event, Sent
+from hydra_node.events import Event, Topic
 from tests.support.chain.network import Network, balance, gift
 from tests.support.sessions import client_on
 
@@ -76,7 +76,7 @@ def test_a_transfer_that_could_not_print_its_result_is_resumed(network: Network,
     receiver = Wallet.create().address
 
     def print_to_a_full_disk(event: Event) -> None:
-        if isinstance(event, Sent):
+        if event.kind == Topic.SENT:
             raise DISK_FULL
 
     with pytest.raises(OSError, match="No space"):

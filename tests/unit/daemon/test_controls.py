@@ -19,7 +19,7 @@ from hydra_node.daemon.activity import Activity, TrainerState
 from hydra_node.daemon.enrollment import Enrollment
 from hydra_node.daemon.limits import LimitSource
 from hydra_node.daemon.training import limit_source
-from hydra_node.events import Fetching, Joined, Notice, Topic
+from hydra_node.events import Joined, Notice, Topic
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.transport.upload_scheduler import BULK, UploadScheduler
 from hydra_node.runner import disk
@@ -154,7 +154,7 @@ def test_a_killed_trainer_is_shown_as_stopped_and_keeps_its_jobs(tmp_path: Path,
 
 
 def test_news_of_an_earlier_job_does_not_hide_the_current_one(tmp_path: Path) -> None:
-    report = Activity.starting(tmp_path, "me", tmp_path).after(Fetching("fetching", 1, job=2))
+    report = Activity.starting(tmp_path, "me", tmp_path).after(Notice("fetching", Topic.FETCHING, job=2))
     for _ in range(100):
         report = report.after(Notice("no result yet", Topic.SETTLEMENT_UNAVAILABLE, job=1))
     assert report.detail == "fetching" and [text for _, text in report.messages] == ["fetching", "no result yet"]

@@ -25,8 +25,7 @@ from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.events import Appealed, Collected, Event, Notice
-from hydra_node.events import Topic as CommonTopic
+from hydra_node.events import Event, Notice, TokensMoved, Topic
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.allocator import release_freed_memory
@@ -133,7 +132,7 @@ class JobAgent:
             )
             return
         if amount:
-            self._notify(Collected(f"collected {self._client.currency.format(amount)}", amount_wei=amount))
+            self._notify(TokensMoved(f"collected {self._client.currency.format(amount)}", Topic.COLLECTED, amount))
 
     # Accepting
 
@@ -397,7 +396,9 @@ class JobAgent:
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
-            self._notify(Appealed(f"appealed for {self._client.currency.format(fee)}", fee_wei=fee), proposed)
+            self._notify(
+                TokensMoved(f"appealed for {self._client.currency.format(fee)}", Topic.APPEALED, fee), proposed
+            )
 
     # Calls that anybody may make
 

@@ -30,16 +30,15 @@ from hydra_node.datasets import items, merkle, sealing
 from hydra_node.errors import HydraError
 from hydra_node.events import (
     BondSettled,
-    Claimed,
+    Deadline,
     Listener,
     Notice,
-    Proposed,
     RevealDue,
     RevealInterrupted,
     Scored,
     SubmissionCommitted,
     SubmissionResumed,
-    SubmissionRevealed,
+    TokensMoved,
     Topic,
 )
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -57,6 +56,7 @@ from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import wait_for_committee
+from hydra_node.session.operation import if_interrupted
 
 log = logging.getLogger(__name__)
 
@@ -246,7 +246,7 @@ class Submitter:
         if outcome.amount_wei:
             paid = await claim_job(self._client, self._host.ipfs, self._campaign)
             text = f"{self._client.currency.format(paid)} claimed" if paid else "already claimed"
-            self._report(Claimed(text, paid, job=self._campaign))
+            self._report(TokensMoved(text, Topic.CLAIMED, paid, job=self._campaign))
         return outcome
 
     def _is_revealed(self, submission: int) -> bool:
@@ -268,11 +268,8 @@ class Submitter:
 
     async def outcome(self, submission: int) -> Scored:
         """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
-        try:
+        with if_interrupted(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
             await race(self._follow_round(submission), repair_content(self._host, self._served))
-        except asyncio.CancelledError:
-            self._report(Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission))
-            raise
         await self._settle_bond(submission)
         outcome = await self._read(submission, final_result(self._client.history, self._campaign))
         self._report(outcome)
@@ -358,17 +355,14 @@ class Submitter:
         """Reveal a submission once that is allowed, and return its final ID."""
         interrupted = await self._announce_reveal(submission, "keep this running; if it stops")
         start = interrupted.reveal_from_at
-        try:
+        with if_interrupted(self._report, interrupted):
             now = await asyncio.to_thread(chain_time, self._client.rpc)
             await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
             submission = await self._wait_for_finality(opening)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
-        except asyncio.CancelledError:
-            self._report(interrupted)
-            raise
         text = f"submission {submission} revealed as {opening.cid}"
-        self._report(SubmissionRevealed(text, submission=submission, cid=opening.cid))
+        self._report(Notice(text, Topic.SUBMISSION_REVEALED, submission=submission))
         return submission
 
     def _send_reveal(self, submission: int, opening: Opening) -> None:
@@ -431,8 +425,8 @@ class Submitter:
         command = self._client.command(f"campaign appeal {self._campaign}")
         remedy = f"to contest it before {format_timestamp(proposed.appeal_end)}, keep this running and run: {command}"
         self._report(
-            Proposed(
-                f"provisional result: {text}; {remedy}", submission=submission, appeal_until_at=proposed.appeal_end
+            Deadline(
+                f"provisional result: {text}; {remedy}", Topic.PROPOSED, proposed.appeal_end, submission=submission
             )
         )
 
@@ -443,14 +437,8 @@ class Submitter:
         burned = "burned: the data was revoked, or the validators could not fetch it"
         for event in self._find(events.BondSettled, submission_id=submission):
             fate = "returned" if event.returned else burned
-            self._report(
-                BondSettled(
-                    f"the bond of {self._client.currency.format(event.bond)} was {fate}",
-                    submission=submission,
-                    bond_wei=event.bond,
-                    returned=event.returned,
-                )
-            )
+            text = f"the bond of {self._client.currency.format(event.bond)} was {fate}"
+            self._report(BondSettled(text, event.bond, event.returned, submission=submission))
 
     async def _read(self, submission: int, result: Result | None) -> Scored:
         """Return a submission's part of a result."""

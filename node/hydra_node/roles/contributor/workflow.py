@@ -18,7 +18,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
-from hydra_node.events import Forgotten, Listener, Scored
+from hydra_node.events import Listener, Notice, Scored, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
@@ -181,7 +181,7 @@ def revoke(session: Session, number: int) -> None:
     )
     count = forget_submission(client, node.folder, node.secrets(), number)
     text = f"submission {number} revoked; local keys deleted: {count}"
-    session.report(Forgotten(text, count, submission=number))
+    session.report(Notice(text, Topic.FORGOTTEN, submission=number))
 
 
 def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:

@@ -16,21 +16,7 @@ from hydra_node.chain.tx.sender import outbox_path
 from hydra_node.chain.tx.tracking import Tracker
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.events import (
-    Busy,
-    Claimed,
-    Collected,
-    Event,
-    Listener,
-    Notice,
-    Pending,
-    Released,
-    Sent,
-    Staked,
-    Topic,
-    Unstaking,
-    Withdrawn,
-)
+from hydra_node.events import Busy, Event, Listener, Notice, Pending, TokensMoved, Topic, Unstaking
 from hydra_node.protocol.jobs.registration import release_ended
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
@@ -139,7 +125,7 @@ def stake(session: Session, amount: Amount, role: Role) -> None:
     session.report(_CHAIN)
     with client.operation():
         actions.stake(client, role, wei)
-        session.report(Staked(f"{tokens} staked as {name}", wei, name))
+        session.report(TokensMoved(f"{tokens} staked as {name}", Topic.STAKED, wei))
 
 
 def unstake(session: Session, amount: Amount, role: Role) -> int:
@@ -168,14 +154,14 @@ def transfer(session: Session, amount: Amount, to: str) -> None:
     session.report(_CHAIN)
     with client.operation():
         actions.transfer(client, receiver, wei)
-        session.report(Sent(f"{tokens} sent to {receiver}", wei, receiver))
+        session.report(TokensMoved(f"{tokens} sent to {receiver}", Topic.SENT, wei))
 
 
 def withdraw(session: Session, role: Role) -> int:
     client = session.signer
     session.report(_CHAIN)
     paid = client.stakes.withdraw(role).event(events.Withdrawn).amount
-    session.report(Withdrawn(f"{client.currency.format(paid)} withdrawn", paid, role.name.lower()))
+    session.report(TokensMoved(f"{client.currency.format(paid)} withdrawn", Topic.WITHDRAWN, paid))
     return paid
 
 
@@ -299,13 +285,13 @@ def claim(session: Session) -> int:
     session.report(_CHAIN)
     paid = session.run(claim_rewards)
     for job, wei in paid.amounts.items():
-        session.report(Claimed(f"{job_name(client, job)}: {show(wei)}", wei, job=job))
+        session.report(TokensMoved(f"{job_name(client, job)}: {show(wei)}", Topic.CLAIMED, wei, job=job))
     collected = actions.collect(client)
     if collected:
-        session.report(Collected(f"{show(collected)} in fees, refunds and bonds", collected))
+        session.report(TokensMoved(f"{show(collected)} in fees, refunds and bonds", Topic.COLLECTED, collected))
     released = _release_stake(client)
     if released:
-        session.report(Released(f"{show(released)} of stake is free again", released))
+        session.report(TokensMoved(f"{show(released)} of stake is free again", Topic.RELEASED, released))
     pending = _pending_results(client, client.address)
     for each in pending:
         session.report(each)

@@ -18,7 +18,7 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset
-from hydra_node.events import Busy, DatasetCreated, DatasetExported, DatasetRenewed, DatasetUnsealed, Listener
+from hydra_node.events import Busy, DatasetRenewed, DatasetStored, Listener, Topic
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -65,7 +65,7 @@ def create(session: Session, source: str | Frame, columns: ReadOptions, license_
         cid = importing.create(ipfs, source, columns, license_name=license_name, report=session.note)
         data = open_dataset(ipfs, cid)
         text = f"dataset {cid}: {pluralize(len(data), 'item')}, {data.nbytes:,} bytes"
-        session.report(DatasetCreated(text, str(cid), len(data), data.nbytes))
+        session.report(DatasetStored(text, Topic.DATASET_CREATED, str(cid), len(data)))
         return str(cid)
 
     return with_peers(session, store)
@@ -103,7 +103,9 @@ def export(session: Session, dataset: str, path: Path) -> int:
     if card:
         with atomic_create(path / "README.md") as temporary:
             temporary.write_text(card, encoding="utf-8", newline="\n")
-    session.report(DatasetExported(f"{pluralize(count, 'item')} written to {path}", dataset, count, str(path)))
+    session.report(
+        DatasetStored(f"{pluralize(count, 'item')} written to {path}", Topic.DATASET_EXPORTED, dataset, count)
+    )
     return count
 
 
@@ -132,7 +134,9 @@ def publish_decrypted(session: Session, dataset: str) -> str:
     def decrypt(ipfs: IpfsClient) -> str:
         public = unseal(ipfs, load_manifest(ipfs, Cid.parse(dataset)), key_ring(session).get_keys)
         cid = str(save(ipfs, public))
-        session.report(DatasetUnsealed(f"dataset {cid}: {pluralize(len(public), 'item')}", cid, len(public)))
+        session.report(
+            DatasetStored(f"dataset {cid}: {pluralize(len(public), 'item')}", Topic.DATASET_UNSEALED, cid, len(public))
+        )
         return cid
 
     return with_peers(session, decrypt)

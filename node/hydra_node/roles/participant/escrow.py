@@ -9,7 +9,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase, opening, retained_until
 from hydra_node.chain.rpc.clock import format_timestamp
-from hydra_node.events import Appealed, Listener, WaitingForCommittee
+from hydra_node.events import Deadline, Listener, TokensMoved, Topic
 from hydra_node.roles.participant.account import job_name, require_tokens
 from hydra_node.session.session import Session
 
@@ -80,7 +80,7 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
     session.confirm(f"Appeal for {client.currency.format(fee, 'up')}, which you lose if the result stands?")
     actions.appeal(client, number, round_number)
     text = f"appealed round {round_number} of {job_name(client, number)}"
-    session.report(Appealed(text, fee, job=number, round=round_number))
+    session.report(TokensMoved(text, Topic.APPEALED, fee, job=number, round=round_number))
 
 
 async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:
@@ -88,5 +88,5 @@ async def wait_for_committee(client: ChainClient, job_id: int, report: Listener)
     job = await asyncio.to_thread(client.escrow.job, job_id)
     if not job.started_at and not job.ended_at:
         text = f"waiting for validators to accept, until {format_timestamp(job.form_by)} at the latest"
-        report(WaitingForCommittee(text, job=job_id, until_at=job.form_by))
+        report(Deadline(text, Topic.WAITING_FOR_COMMITTEE, job.form_by, job=job_id))
     await lifecycle.wait_for(client, job_id, lambda job: job.started_at, "it started")

@@ -9,7 +9,7 @@ from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.errors import HydraError
-from hydra_node.events import Canceled, Listener, Notice, Refunded, Topic
+from hydra_node.events import Deadline, Listener, Notice, Refunded, Topic
 from hydra_node.protocol.terms import validator_stake
 from hydra_node.roles.participant.account import job_name
 from hydra_node.roles.participant.escrow import wait_for_committee
@@ -72,7 +72,7 @@ def cancel(session: Session, number: int) -> None:
         session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
     else:
         text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
-        session.report(Canceled(text, job.work_end, job=number))
+        session.report(Deadline(text, Topic.CANCELED, job.work_end, job=number))
 
 
 def collect_refund(client: ChainClient, number: int) -> Refunded:

@@ -19,7 +19,7 @@ from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.compute.spec import job_title
 from hydra_node.errors import HydraError
-from hydra_node.events import Claimed, Done, Joined, Listener, Notice, PaySettled, ResultAdverse, Staked, Topic
+from hydra_node.events import Deadline, Done, Joined, Listener, Notice, PaySettled, TokensMoved, Topic
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
@@ -96,7 +96,7 @@ class JobEarnings:
             return 0
         await self._claim(rounds[-1])
         paid = await asyncio.to_thread(client.escrow.claimed, self._job_id, client.address)
-        self._monitor.report(Claimed(f"{client.currency.format(paid)} claimed", amount_wei=paid))
+        self._monitor.report(TokensMoved(f"{client.currency.format(paid)} claimed", Topic.CLAIMED, paid))
         return paid
 
     def raise_if_banned(self) -> None:
@@ -119,7 +119,7 @@ class JobEarnings:
                 f"job {self._job_id}: the proposed result {complaint}. If it is wrong, run before"
                 f" {format_timestamp(proposed.appeal_end)}: hydra-validator verify {self._job_id} --appeal"
             )
-            self._monitor.report(ResultAdverse(text, appeal_end=proposed.appeal_end))
+            self._monitor.report(Deadline(text, Topic.RESULT_ADVERSE, proposed.appeal_end))
 
     def _complaint(self, proposed: ResultProposed) -> str | None:
         client = self._client
@@ -251,7 +251,7 @@ class Trainer:
             stake = await asyncio.to_thread(self._options.planned_stake, client)
             added = await asyncio.to_thread(registration.stake_up_to, client, stake)
             if added:
-                self._report(Staked(f"staked {client.currency.format(added)}", amount_wei=added))
+                self._report(TokensMoved(f"staked {client.currency.format(added)}", Topic.STAKED, added))
         await asyncio.to_thread(registration.join, client, self._host.identity, self._job_id)
         rate = self.job.terms.rate_per_sample
         self._report(Joined(text, steps=spec.steps, local_steps=spec.inner_steps, rate_wei=rate))

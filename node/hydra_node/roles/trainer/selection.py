@@ -23,7 +23,7 @@ from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.inputs import input_bytes
 from hydra_node.compute.spec import TrainingSpec, describe_model
 from hydra_node.errors import HydraError
-from hydra_node.events import Benchmark, Fetching, Listener, Notice, Topic
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
@@ -202,7 +202,7 @@ class JobFinder:
         if is_new:
             size = await asyncio.to_thread(self._check_before_download, job_id, spec)
             text = f"job {job_id}: fetching {decimal(size)} for {describe_model(spec)}"
-            self.report(Fetching(text, job=job_id, bytes=size))
+            self.report(Notice(text, Topic.FETCHING, job=job_id))
 
         tag = f"training/{job_id}"
         await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id, tag=tag)
@@ -213,7 +213,7 @@ class JobFinder:
             min_pay = self.options.least_hourly_pay(self.client.currency)
             await asyncio.to_thread(require_worthwhile, self.client, job_id, spec.global_batch, speed, min_pay)
         text = f"job {job_id}: reproduced the sponsor's first gradient; {speed:,.1f} samples/s"
-        self.report(Benchmark(text, samples_per_s=round(speed, 1)))
+        self.report(Notice(text, Topic.BENCHMARK))
         if remote:
             await remote.prepare(sandbox)
         return speed

@@ -7,7 +7,7 @@ import math
 import time
 from collections.abc import AsyncIterator
 from contextlib import AbstractContextManager
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from functools import cached_property, partial
 from typing import Any
@@ -26,7 +26,7 @@ from hydra_node.compute.engine import metrics
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.engine.workload import StepReport, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec, vector_format
-from hydra_node.events import FetchingCheckpoint, Launch, LowShare, Step, Trained, WorkOmitted
+from hydra_node.events import FetchingCheckpoint, Launch, Notice, Step, Topic, Trained
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
@@ -234,7 +234,7 @@ class TrainingSession:
                 f"job {self._job.job_id}: the swarm left out {omitted:,} samples that this trainer computed, so it"
                 f" pauses for up to {self._pause_seconds / 60:.0f} min; check its link"
             )
-            self._monitor.report(WorkOmitted(text, omitted=omitted))
+            self._monitor.report(Notice(text, Topic.WORK_OMITTED))
             self._workload.omitted = 0
         elif not self._is_on_rival_branch():
             return
@@ -393,7 +393,7 @@ class TrainingSession:
         report(Step("", **fields))
         notice = self._low_share.observe(step.shares, step.contributors)
         if notice is not None:
-            report(LowShare(f"job {self._job.job_id}: {notice}", **asdict(notice)))
+            report(Notice(f"job {self._job.job_id}: {notice}", Topic.LOW_SHARE))
         if step.step + 1 == self._spec.steps:
             text = f"job {self._job.job_id}: trained {self._count(self._spec.steps)}"
             report(Trained(text, steps=self._spec.steps, digest=step.digest.hex()))

@@ -19,7 +19,7 @@ from hydra_node.datasets.campaign_manifest import (
     no_keys,
 )
 from hydra_node.errors import HydraError
-from hydra_node.events import DatasetBuilt, Listener, Notice, Topic
+from hydra_node.events import DatasetStored, Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
@@ -108,7 +108,7 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
     if not policy.sealed:
         await asyncio.to_thread(host.store.mark_public, cid)
     text = f"dataset {cid}: {pluralize(len(manifest), 'item')} and the reference"
-    report(DatasetBuilt(text, campaign=campaign, cid=str(cid), items=len(manifest), job=campaign))
+    report(DatasetStored(text, Topic.DATASET_BUILT, str(cid), len(manifest), job=campaign))
     return cid
 
 
