@@ -30,7 +30,9 @@ Each package imports only from those below it:
 To follow a paid job, read `roles.sponsor.jobs.create`, then `roles.trainer`, then `hydra_validator.audit`.
 """
 
+import ast
 import importlib
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.system import extras
@@ -82,52 +84,16 @@ if TYPE_CHECKING:
     from hydra_node.swarm.job import SwarmJob as SwarmJob
     from hydra_node.swarm.member import Swarm as Swarm
 
-_MODULES = {
-    "Activity": "daemon.activity",
-    "AdamWSpec": "compute.spec",
-    "Balance": "roles.participant.account",
-    "Campaign": "client.campaigns",
-    "CampaignInvitation": "protocol.campaigns.invitations",
-    "CampaignRequest": "roles.sponsor.campaigns.request",
-    "CampaignStatus": "roles.participant.campaign_status",
-    "Client": "client.client",
-    "Config": "session.config",
-    "Dataset": "client.datasets",
-    "Earning": "daemon.earnings",
-    "ExactTrainer": "compute.exact_trainer",
-    "Finding": "roles.participant.diagnosis",
-    "GatewayDevices": "gateway.devices",
-    "GatewayOptions": "gateway.service",
-    "HydraError": "errors",
-    "Invitation": "gateway.pay.invitations",
-    "Job": "client.jobs",
-    "JobRequest": "roles.sponsor.jobs.request",
-    "JobStatus": "roles.participant.job_status",
-    "Limits": "session.limits",
-    "ReviewedSubmission": "roles.sponsor.campaigns.review.submissions",
-    "ReviewedItem": "roles.sponsor.campaigns.review.submissions",
-    "Operation": "session.operation",
-    "Outcome": "roles.sponsor.jobs.evaluate.results",
-    "PaymentOptions": "roles.sponsor.jobs.request",
-    "ReadOptions": "datasets.readers",
-    "Review": "roles.sponsor.campaigns.review.submissions",
-    "SgdSpec": "compute.spec",
-    "Storage": "client.storage",
-    "Submission": "client.submissions",
-    "SubmissionStatus": "roles.contributor.status",
-    "Summary": "roles.participant.listing",
-    "Swarm": "swarm.member",
-    "SwarmJob": "swarm.job",
-    "TrainingOptions": "models.options",
-    "Transaction": "roles.participant.account",
-    "Volunteer": "client.volunteer",
-    "VolunteerStatus": "client.volunteer",
-    "classify": "models.builtin",
-    "run_dashboard": "dashboard.service",
-    "run_gateway": "gateway.service",
-    "seeded": "compute.exact.seeding",
-    "train": "swarm.huggingface",
-}
+
+def _find_public_names() -> dict[str, str]:
+    """Return the module of each public name. They are read from the imports above, which only type checkers run."""
+    source = ast.parse(Path(__file__).read_bytes())
+    block = next(each for each in source.body if isinstance(each, ast.If))
+    imports = [each for each in block.body if isinstance(each, ast.ImportFrom) and each.module != __name__]
+    return {alias.name: str(each.module) for each in imports for alias in each.names}
+
+
+_MODULES = _find_public_names()
 __all__ = list(_MODULES)
 
 
@@ -135,7 +101,7 @@ def __getattr__(name: str) -> Any:
     # Imported lazily so that processes that do not train never import torch.
     if name in _MODULES:
         with extras.explained():
-            return getattr(importlib.import_module(f"hydra_node.{_MODULES[name]}"), name)
+            return getattr(importlib.import_module(_MODULES[name]), name)
     if name == "events":
         return importlib.import_module("hydra_node.events")
     raise AttributeError(f"module 'hydra_node' has no attribute {name!r}")
