@@ -5,7 +5,7 @@ Methods import what only they need, so that a pause takes effect without waiting
 
 import hashlib
 import time
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause
@@ -193,11 +193,8 @@ class Volunteer:
             if text:
                 config.parse_setting(name, text)
 
-        session = self._session
         if texts:
             config.update(texts, self._home)
-        if "upload_limit" in texts:  # the client's own value would otherwise override the new one
-            session.config = replace(session.config, upload_limit=self.limits().upload_limit)
 
     def status(self) -> VolunteerStatus:
         """Return what the node and the trainers are doing. This needs neither a password nor the chain."""

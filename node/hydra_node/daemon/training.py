@@ -42,9 +42,6 @@ def limit_source(config: Config, **arguments: object) -> LimitSource:
     accepted = [name for name, option in options_of(Limits).items() if option.style.offered]
     if unknown := arguments.keys() - accepted:
         raise InvalidOptionError(f"unknown argument {min(unknown)}", expected=f"a limit among {', '.join(accepted)}")
-    # An upload limit that the configuration has merely loaded from the settings must go on following them.
-    if config.upload_limit != LimitSource(config.home).read().upload_limit:
-        arguments["upload_limit"] = config.upload_limit
     source = LimitSource(config.home, arguments)
     source.read()  # fail before anything is staked
     return source

@@ -9,7 +9,6 @@ from typing import Annotated, Any, Literal, Self
 
 import platformdirs
 import tomlkit
-from msgspec import Meta
 
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.session.limits import Limits
@@ -57,8 +56,6 @@ class Config(Options):
 
     A network that was joined by a link uses a subdirectory of its own.
     """
-    upload_limit: Annotated[float | None, Meta(gt=0)] = None
-    """Maximum upload rate in MB/s."""
     ipfs_api: str = ""
     """Multiaddr of a Kubo daemon's RPC API to bridge to."""
     max_fee: Annotated[str, NO_FLAG] = ""

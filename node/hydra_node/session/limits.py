@@ -67,7 +67,7 @@ class Limits(Options):
     """Train only during these hours, such as 22:00-07:30."""
     on_battery: Annotated[bool, Flag("--on-battery/--not-on-battery")] = False
     """Whether to train on battery power."""
-    busy_limit: Annotated[float, Meta(gt=0, le=1)] = 1.0
+    busy_limit: Annotated[float, Meta(gt=0, le=1), NO_FLAG] = 1.0
     """Pause while other programs use over this fraction of the CPU. Default: 1 (never), and for a volunteer 0.25.
 
     Below 1, a shortage of memory also pauses the trainer.

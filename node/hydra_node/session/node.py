@@ -204,12 +204,13 @@ class WalletNode:
             if announced:
                 listen = default_listen_address(address.host for address in announced)
 
+        upload_limit = read_setting(config.home, "upload_limit")
         starting = Host.start(
             self.folder,
             listen=listen,
             bootstrap=peers,
             guest=guest,
-            upload_limit=config.upload_limit and config.upload_limit * 1e6,
+            upload_limit=upload_limit and upload_limit * 1e6,
             read_quota=_follow_disk_limit(config.home),
             options=options,
             ipfs_api=config.ipfs_api,

@@ -207,25 +207,6 @@ def test_a_private_key_is_imported_from_a_file_and_never_shown(hydra: Command, t
     assert "1111" not in done.stdout + done.stderr
 
 
-def test_a_recovery_phrase_is_imported_from_a_file_and_never_shown(tmp_path: Path) -> None:
-    (tmp_path / "words").write_text("Test test test test test test test test test test test junk\n")
-    words = ("--mnemonic-file", str(tmp_path / "words"))
-    first = run_in(tmp_path, "wallet", "import", "first", *words, "--json")
-    third = run_in(tmp_path, "wallet", "import", "third", *words, "--account", "2", "--json")
-    assert last_line(first.stdout)["address"] == "0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266"
-    assert last_line(third.stdout)["address"] == "0x3C44CdDdB6a900fa2b585dd299e03d12FA4293BC"
-    assert "junk" not in first.stdout + first.stderr + third.stdout + third.stderr
-    assert_error(run_in(tmp_path, "wallet", "import", "x", *words, "--account", "-1"), "no account -1")
-    assert_error(run_in(tmp_path, "wallet", "import", "x", *words, "--key-file", str(tmp_path / "words")), "not both")
-    assert_error(run_in(tmp_path, "wallet", "import", "x", "--key-file", str(tmp_path / "words")), "private key")
-
-
-def test_account_index_requires_recovery_phrase(tmp_path: Path) -> None:
-    (tmp_path / "key").write_text("0x" + "11" * 32)
-    key = ("--key-file", str(tmp_path / "key"))
-    assert_error(run_in(tmp_path, "wallet", "import", "x", *key, "--account", "1"), "requires a recovery phrase")
-
-
 def test_help_is_not_truncated_on_narrow_terminal(home: Path) -> None:
     shown = run_in(home, "campaign", "create", "--help", columns=80).stdout
     assert {"--commit-seconds", "--validator-fee", "--password-file"} <= set(shown.split())
@@ -513,11 +494,10 @@ def test_wallet_list_shows_full_addresses(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"\xff\xfe\x00binary", b"", b"not a key", b"0x" + b"1" * 500, b"x" * 5000])
-@pytest.mark.parametrize(("option", "kind"), [("--key-file", "private key"), ("--mnemonic-file", "recovery phrase")])
-def test_invalid_key_file_is_rejected(tmp_path: Path, content: bytes, option: str, kind: str) -> None:
+def test_invalid_key_file_is_rejected(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "key").write_bytes(content)
-    assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path / "key")), kind)
-    assert_error(run_in(tmp_path, "wallet", "import", "old", option, str(tmp_path)), str(tmp_path))
+    assert_error(run_in(tmp_path, "wallet", "import", "old", "--key-file", str(tmp_path / "key")), "private key")
+    assert_error(run_in(tmp_path, "wallet", "import", "old", "--key-file", str(tmp_path)), str(tmp_path))
 
 
 def test_duplicate_wallet_name_fails_before_password_prompt(hydra: Command) -> None:

@@ -46,15 +46,14 @@ def secrets(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def home(tmp_path_factory: pytest.TempPathFactory, secrets: Path) -> Iterator[Path]:
-    """HYDRA_HOME with a running devnet and two imported, funded wallets."""
+    """HYDRA_HOME with a running devnet and two funded wallets, of which "me" is imported."""
     folder = tmp_path_factory.mktemp("home")
     secret = ("--password-file", str(secrets / "password"))
     try:
         up = run_in(folder, "devnet", "up", "--bare", "--port", "0", password=None)
         assert up.returncode == 0, up.stderr
-        for name, source in {"me": "key", "other": "phrase"}.items():
-            option = "--key-file" if source == "key" else "--mnemonic-file"
-            made = run_in(folder, "wallet", "import", name, option, str(secrets / source), *secret, password=None)
+        for name, how in {"me": ("import", "--key-file", str(secrets / "key")), "other": ("new",)}.items():
+            made = run_in(folder, "wallet", *how, name, *secret, password=None)
             assert made.returncode == 0, made.stderr
             assert run_in(folder, "devnet", "fund", name, password=None).returncode == 0
         yield folder
@@ -85,7 +84,6 @@ def everything_printed(home: Path, secrets: Path) -> str:
         ("balance", "--rpc", f"{known.rpc}/v3/{ACCESS}"): 2,
         ("balance", "--rpc", f"ftp://me:{ACCESS}@localhost"): 2,
         ("wallet", "import", "x", "--key-file", str(secrets / "phrase"), *secret): 2,
-        ("wallet", "import", "x", "--mnemonic-file", str(secrets / "key"), *secret): 2,
         ("wallet", "import", "me", "--key-file", str(secrets / "key"), *secret): 2,
     }
     printed = []
@@ -154,7 +152,7 @@ def home_of(process: psutil.Process) -> str | None:
 
 def test_prompt_input_is_not_echoed(tmp_path: Path) -> None:
     terminal, side = pty.openpty()
-    typed = {"phrase": PHRASE, "password": PASSWORD, "Confirm": PASSWORD}
+    typed = {"key": KEY, "password": PASSWORD, "Confirm": PASSWORD}
     command = [sys.executable, "-m", "hydra_node", "wallet", "import", "me"]
     environment = {**os.environ, "HYDRA_HOME": str(tmp_path)}
     environment.pop("HYDRA_PASSWORD_FILE", None)

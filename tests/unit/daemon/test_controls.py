@@ -75,10 +75,10 @@ def test_an_invalid_limit_saves_nothing(tmp_path: Path, volunteer: Volunteer, na
 def test_arguments_stay_and_the_rest_follows_the_settings(tmp_path: Path, volunteer: Volunteer) -> None:
     volunteer.set_limits(upload_limit=1, cpu_limit=0.5)
     following = limit_source(Config.load(home=tmp_path), threads=None)
-    fixed = limit_source(Config.load(home=tmp_path, upload_limit=5), threads=7)
+    fixed = limit_source(Config.load(home=tmp_path), threads=7)
     volunteer.set_limits(upload_limit=2, threads=3, cpu_limit=None)
     assert (following.read().upload_limit, following.read().threads, following.read().cpu_limit) == (2, 3, 1)
-    assert (fixed.read().upload_limit, fixed.read().threads) == (5, 7)
+    assert (fixed.read().upload_limit, fixed.read().threads) == (2, 7)
 
 
 def test_a_job_leaves_half_of_the_disk_unless_the_owner_allows_more(tmp_path: Path, volunteer: Volunteer) -> None:

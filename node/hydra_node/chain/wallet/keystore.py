@@ -18,7 +18,6 @@ import hydra_node.chain.preload
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from eth_account import Account
-from eth_account.hdaccount import key_from_seed, seed_from_mnemonic
 from eth_account.messages import encode_defunct, encode_typed_data
 from eth_account.signers.local import LocalAccount
 from eth_utils.address import is_hex_address, to_checksum_address
@@ -28,7 +27,6 @@ from hydra_node.errors import HydraError
 from hydra_node.system import file_names, terminal
 from hydra_node.system.filesystem import create_private, private_directory
 
-MAX_INDEX = 2**31 - 1
 MAX_KEYSTORE = 64 * 1024
 MAX_SECRET_FILE = 4096
 _HOSTED_ACCOUNT = b"hydra-hosted-account/1:"  # changing it would lose every account on a hosted network
@@ -172,32 +170,6 @@ class WalletStore:
             raise InvalidWalletError("this is not a private key", expected="32 bytes or 64 hex digits")
         return self._store(name, Wallet(account.address, account), password)
 
-    def import_mnemonic(self, name: str, mnemonic: str, password: str, *, index: int = 0) -> Wallet:
-        """Derive, store and return a wallet from a recovery phrase.
-
-        Args:
-            name: Name of the new wallet.
-            mnemonic: BIP-39 phrase without a passphrase. Case and extra whitespace are ignored.
-            password: Password that encrypts the keystore.
-            index: Last component of the path m/44'/60'/0'/0/index, as in MetaMask, Anvil and Ganache.
-
-        Raises:
-            InvalidWalletError: An argument is invalid.
-            WalletExistsError: The name is in use.
-        """
-        if not 0 <= index <= MAX_INDEX:
-            raise InvalidWalletError(f"a recovery phrase has no account {index}", expected=f"0 to {MAX_INDEX}")
-        password = Password(password)
-        account = _derive_account(mnemonic, index)
-        del mnemonic
-        if account is None:
-            raise InvalidWalletError(
-                "this is not a recovery phrase",
-                expected="12, 15, 18, 21 or 24 words of one BIP-39 list",
-                remedy="check each word's spelling and their order",
-            )
-        return self._store(name, Wallet(account.address, account), password)
-
     def import_keystore(self, name: str, file: Path, password: str) -> Wallet:
         """Import the version 3 keystore `file`, keeping its password.
 
@@ -293,7 +265,7 @@ def _exists_error(name: str, path: Path) -> WalletExistsError:
 
 
 def read_secret(path: Path) -> str:
-    """Read a private key or recovery phrase. Raises `InvalidWalletError`, which never quotes the content."""
+    """Read a secret, such as a private key. Raises `InvalidWalletError`, which never quotes the content."""
     try:
         with path.open("rb") as file:
             raw = file.read(MAX_SECRET_FILE + 1)
@@ -304,17 +276,8 @@ def read_secret(path: Path) -> str:
     text = raw.decode(terminal.encoding_of(raw), errors="replace")
     if len(raw) > MAX_SECRET_FILE or "\ufffd" in text:
         del raw, text
-        raise InvalidWalletError(f"{path} holds no private key or recovery phrase", expected="one of them as text")
+        raise InvalidWalletError(f"{path} holds no private key", expected="a short text")
     return text.strip()
-
-
-def _derive_account(mnemonic: str, index: int) -> LocalAccount | None:
-    """Return a BIP-44 account, or None if the BIP-39 phrase is invalid."""
-    words = " ".join(mnemonic.lower().split())
-    try:
-        return _account(key_from_seed(seed_from_mnemonic(words, ""), f"m/44'/60'/0'/0/{index}"))
-    except Exception:  # noqa: BLE001  the library raises several types, whose messages and frames hold the phrase
-        return None
 
 
 def _account(key: bytes | str) -> LocalAccount | None:

@@ -22,7 +22,6 @@ def dashboard(
     context: typer.Context,
     web: Annotated[str, typer.Option(help=f"HOST:PORT of the dashboard. Default: {WEB}.")] = "",
     web_password_file: Annotated[Path | None, typer.Option(help="Password file, required off loopback.")] = None,
-    browser: Annotated[bool, typer.Option("--browser/--no-browser", help="Open the dashboard in a browser.")] = True,
     demo: Annotated[Path | None, typer.Option(help="Watch a running demo, given the directory that it prints.")] = None,
     *,
     client: Client,
@@ -48,6 +47,6 @@ def dashboard(
     web = web or current().get("web") or WEB
     with run_dashboard(client, web=web, password_file=web_password_file, keystores=keystores) as serving:
         for event in serving.watch():
-            if isinstance(event, DashboardStarted) and browser and not output.as_json and has_desktop():
+            if isinstance(event, DashboardStarted) and not output.as_json and has_desktop():
                 # Without a desktop, a text browser would take over this terminal.
                 webbrowser.open(event.url)

@@ -7,7 +7,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from hydra_node.chain.wallet.keystore import InvalidWalletError, Wallet, read_secret
+from hydra_node.chain.wallet.keystore import Wallet, read_secret
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.session.session import Session
@@ -67,37 +67,25 @@ def _key_in_backup(text: str) -> str | None:
 def import_(
     name: NameArgument,
     key_file: Annotated[Path | None, typer.Option(help="Hex private key or JSON keystore. Default: prompt.")] = None,
-    mnemonic_file: Annotated[Path | None, typer.Option(help="File with a BIP-39 recovery phrase.")] = None,
-    account: Annotated[int, typer.Option(help="Account index to derive from the recovery phrase.")] = 0,
     *,
     client: Client,
     output: Output,
 ) -> None:
-    """Import a private key, recovery phrase or JSON keystore.
+    """Import a private key or a JSON keystore.
 
     Secrets are read from a file or a prompt, never from arguments. An imported keystore keeps its password.
 
     Example: hydra-node wallet import old --key-file key.txt
     """
-    if key_file and mnemonic_file:
-        raise InvalidWalletError("conflicting options", expected="--key-file or --mnemonic-file, not both")
     session = client.session
     store = session.wallets
     store.check_free(name)
-    file = key_file or mnemonic_file
-    secret = (
-        read_secret(file) if file else typer.prompt("Private key (hex) or recovery phrase", hide_input=True, err=True)
-    )
+    secret = read_secret(key_file) if key_file else typer.prompt("Private key (hex)", hide_input=True, err=True)
     secret = _key_in_backup(secret) or secret
-    is_phrase = mnemonic_file is not None or (key_file is None and len(secret.split()) > 1)
-    if account and not is_phrase:
-        raise InvalidWalletError("--account requires a recovery phrase", remedy="omit it to import a private key")
     is_keystore = key_file is not None and secret.startswith("{")
     password = session.password(is_new=not is_keystore)
     if key_file is not None and is_keystore:
         wallet = store.import_keystore(name, key_file, password)
-    elif is_phrase:
-        wallet = store.import_mnemonic(name, secret, password, index=account)
     else:
         wallet = store.import_key(name, secret.strip(), password)
     _show(session, name, wallet, output)

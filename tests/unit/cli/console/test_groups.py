@@ -17,7 +17,7 @@ from hydra_node.system.processes import python_command
 from hydra_validator.cli import app as validator
 from tests.unit.cli.commands.test_help import COMMANDS
 
-CONNECTION = ("rpc", "deployment", "keystore", "password_file", "data_dir", "ipfs_api", "listen", "upload_limit")
+CONNECTION = ("rpc", "deployment", "keystore", "password_file", "data_dir", "ipfs_api", "listen")
 
 
 @pytest.fixture(autouse=True)
@@ -62,9 +62,9 @@ def test_flags_and_variables_reach_the_client(tmp_path: Path) -> None:
     @app.command()
     def command(client: Client) -> None:
         config = client.config
-        assert (config.keystore, config.bootstrap, config.upload_limit, config.rpc) == (tmp_path, ("a", "b"), 2, "url")
+        assert (config.keystore, config.bootstrap, config.rpc) == (tmp_path, ("a", "b"), "url")
 
-    arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b", "--upload-limit", "2"]
+    arguments = ["--keystore", str(tmp_path), "--bootstrap", "a", "--bootstrap", "b"]
     assert CliRunner().invoke(app, arguments, env={"HYDRA_RPC": "url"}, catch_exceptions=False).exit_code == 0
 
 

@@ -29,7 +29,8 @@ def test_file_provides_defaults_and_environment_overrides(monkeypatch: pytest.Mo
     set_("wallet", "ada", Output())
     set_("upload_limit", "2.5", Output())
     monkeypatch.setenv("HYDRA_UPLOAD_LIMIT", "9")
-    assert (Config.load().wallet, Config.load().upload_limit, Config.load(wallet="ben").wallet) == ("ada", 9, "ben")
+    upload_limit = settings.read_setting(Config.load().home, "upload_limit")
+    assert (Config.load().wallet, upload_limit, Config.load(wallet="ben").wallet) == ("ada", 9, "ben")
     unset("wallet", Output())
     assert settings.saved() == {"upload_limit": "2.5"}
 
@@ -46,7 +47,7 @@ def test_a_child_process_gets_the_same_configuration_whatever_the_file_says(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings.update({"rpc": "http://elsewhere", "wallet": "savings"})
-    config = Config(home=tmp_path, wallet="play", bootstrap=("a", "b"), upload_limit=2.5, keystore=tmp_path / "keys")
+    config = Config(home=tmp_path, wallet="play", bootstrap=("a", "b"), keystore=tmp_path / "keys")
     for name, value in config.environment().items():
         monkeypatch.setenv(name, value)
     assert Config.load() == config
