@@ -7,10 +7,9 @@ from typing import Annotated
 import typer
 
 from hydra_node.cli.console import entry
-from hydra_node.cli.console.data_options import FORMATS
 from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.groups import WITH_ANNOUNCE
-from hydra_node.cli.console.options import reject_conflicts, reject_without
+from hydra_node.cli.console.options import FORMATS, reject_conflicts, reject_without
 from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.client import Client

@@ -159,7 +159,7 @@ class Client:
             exist_ok: Whether to keep a wallet of that name, instead of raising an error.
         """
         session = self.session
-        if not (exist_ok and any(each.name == session.wallet_name for each in session.wallets.list())):
+        if not (exist_ok and session.has_wallet):
             session.wallets.check_free(session.wallet_name)  # before any prompt
             session.wallets.new(session.wallet_name, session.password(is_new=True))
         return self.address

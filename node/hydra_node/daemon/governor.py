@@ -18,7 +18,6 @@ from hydra_node.daemon.owner_load import LoadMeter, OwnerDemand
 from hydra_node.events import Event
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.p2p.tasks import in_background
-from hydra_node.roles.trainer.options import Availability
 from hydra_node.runner.disk import trainer_quota
 from hydra_node.session.config import InvalidConfigError
 from hydra_node.session.limits import Limits
@@ -39,7 +38,7 @@ def restriction(limits: Limits, now: datetime.time, *, is_on_battery: bool) -> s
     return ""
 
 
-class Governor(Availability):
+class Governor:
     """Follows the settings, the pause and the state of the computer for one trainer.
 
     Args:

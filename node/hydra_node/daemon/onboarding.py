@@ -39,7 +39,7 @@ def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_
     elif rpc:
         raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
     least_pay = _least_pay(session, min_pay)
-    if all(each.name != session.wallet_name for each in session.wallets.list()):
+    if not session.has_wallet:
         session.wallets.new(session.wallet_name, session.password(is_new=True))
     wallet = session.wallets.require(session.wallet_name)
     session.note(f"your wallet is {wallet.path}; back it up with its password, since nobody can restore either")

@@ -5,7 +5,6 @@ from typing import Any
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts.lifecycle import end_reason, phase_of
 from hydra_node.client.volunteer import VolunteerStatus
-from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
 from hydra_node.dashboard import training
 from hydra_node.dashboard.view import ChainView
@@ -20,6 +19,7 @@ MAX_JOBS = 50
 MAX_CAMPAIGNS = 20
 MAX_SUBMISSIONS = 200
 MAX_GROUPS = 100
+_TRAINER_FIELDS = ("wallet", "state", "detail", "limits", "disk_limit", "messages")
 
 
 def overview(view: ChainView) -> dict[str, Any]:
@@ -50,22 +50,11 @@ def machine(view: ChainView, status: VolunteerStatus) -> dict[str, Any]:
     return {
         "paused": status.paused,
         "starts_at_login": status.starts_at_login,
-        "trainers": [_trainer(each) for each in status.trainers],
+        "trainers": [{name: getattr(each, name) for name in _TRAINER_FIELDS} for each in status.trainers],
         "paid_wei": str(sum(each.paid_wei for each in earnings)),
         "pending_wei": str(sum(each.pending_wei for each in earnings)),
         "job_count": len(earnings),
         "jobs": [_status(view, each.job) | _earning(each) for each in shown],
-    }
-
-
-def _trainer(activity: Activity) -> dict[str, Any]:
-    return {
-        "wallet": activity.wallet,
-        "state": activity.state,
-        "detail": activity.detail,
-        "limits": activity.limits,
-        "disk_limit": activity.disk_limit,
-        "messages": activity.messages,
     }
 
 

@@ -4,14 +4,16 @@ Pages count steps as users do. With local steps, each step on chain stands for `
 """
 
 import math
+from collections import Counter
 from itertools import pairwise
 from typing import Any
+
+import msgspec
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, parse_published
-from hydra_node.dashboard import outcome
 from hydra_node.dashboard.timeline import SegmentSummary, sample_segments, timeline
 from hydra_node.dashboard.view import ChainView
 from hydra_node.ipfs.ipld.cid import Cid
@@ -23,6 +25,8 @@ from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.pace import clock_of
 from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.settlements import SettlementDocument
+from hydra_node.roles.sponsor.jobs.evaluate import wording
+from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Outcome
 from hydra_node.web.cache import Loaded
 
 MAX_TRAINERS = 200
@@ -77,7 +81,7 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
         },
         "model": final.model[:128],
         "validation_samples": _validated(view, final),
-        "outcome": outcome.describe(view.outcome_of(final.model)),
+        "outcome": describe_outcome(view.outcome_of(final.model)),
         "configuration": {
             "rate_wei": str(terms.rate_per_sample),
             "stake_wei": str(terms.stake),
@@ -203,3 +207,17 @@ def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocu
             }
         )
     return trainers
+
+
+def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
+    """Return a job's results on the sponsor's test set, with a bounded number of slices, in `sections`."""
+    if outcome is None:
+        return None
+    fields = msgspec.structs.asdict(outcome) | {
+        "sections": [section._asdict() for section in wording.sections(outcome)],
+        "campaign_options": wording.campaign_options(outcome),
+        "min_rows": MIN_ROWS,
+        "verdicts": dict(Counter(str(each.change.verdict) for each in outcome.slices if each.change)),
+    }
+    del fields["slices"]
+    return dict(msgspec.to_builtins(fields))

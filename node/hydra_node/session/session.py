@@ -94,6 +94,10 @@ class Session:
         return found[0].stem if len(found) == 1 else DEFAULT_WALLET
 
     @property
+    def has_wallet(self) -> bool:
+        return any(each.name == self.wallet_name for each in self.wallets.list())
+
+    @property
     def wallet_file(self) -> WalletEntry:
         """The wallet's keystore file. Raises WalletNotFoundError, InvalidWalletError."""
         try:

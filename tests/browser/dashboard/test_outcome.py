@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from playwright.sync_api import Page, expect, sync_playwright
 
-from hydra_node.dashboard.outcome import describe
 from hydra_node.dashboard.server import Dashboard
+from hydra_node.dashboard.training import describe_outcome
 from hydra_node.errors import HydraError
 from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics
 from hydra_node.roles.sponsor.jobs.evaluate.results import Metric, Outcome
@@ -55,7 +55,7 @@ def outcome_of(metric: Metric) -> Outcome:
 )
 def test_the_worst_class_and_its_mistakes_are_shown(page: Page, metric: Metric, scheme: str, cells: list[str]) -> None:
     page.emulate_media(color_scheme=scheme)
-    page.evaluate(RENDER, describe(outcome_of(metric)))
+    page.evaluate(RENDER, describe_outcome(outcome_of(metric)))
     expect(page.locator(".slices tr", has_text=f"{TITLE} worst").locator("td")).to_contain_text(cells)
     expect(page.locator(".confusion tr", has_text=TITLE).last.locator(".wrong").first).to_have_text("15")
     expect(page.locator("#job-outcome img")).to_have_count(0)

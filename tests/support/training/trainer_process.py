@@ -4,7 +4,7 @@ import asyncio
 import json
 import signal
 import sys
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,18 +22,8 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.jobs import pace
 from hydra_node.roles.trainer import agent
 from hydra_node.roles.trainer.agent import Trainer
-from hydra_node.roles.trainer.options import Availability, TrainerOptions
+from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import JobFinder
-
-
-@dataclass(frozen=True)
-class FakeAvailability(Availability):
-    """Makes the machine unavailable while the file `busy` exists in the trainer's folder."""
-
-    folder: Path = Path()
-
-    def current_pause_reason(self) -> str:
-        return "its owner is busy" if (self.folder / "busy").exists() else ""
 
 
 def report(event: Event) -> None:
@@ -52,7 +42,7 @@ async def main(options: dict[str, Any]) -> None:
         job_id=options.get("job"),
         stake=options["stake"],
         worker=WorkerOptions(options.get("cpu_limit", 1.0)),
-        availability=FakeAvailability(folder=folder),
+        pause_reason=lambda: "its owner is busy" if (folder / "busy").exists() else "",
         follow="patience" in options,
     )
     if options.get("adversary"):

@@ -7,8 +7,8 @@ from typing import Annotated
 import typer
 
 from hydra_node.chain.wallet.keystore import read_secret
-from hydra_node.cli.console.data_options import COLUMN_MAPPING, FORMATS, LicenseOption
 from hydra_node.cli.console.flags import FlagsOf
+from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS, LicenseOption
 from hydra_node.cli.console.output import Output
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client

@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.data_options import FORMATS, LicenseOption
+from hydra_node.cli.console.options import FORMATS, LicenseOption
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 

@@ -1,5 +1,6 @@
 """`hydra-node devnet`: manage a local development network."""
 
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
@@ -51,16 +52,8 @@ def up(
     then = "try: hydra-node devnet status"
     if status.shared:
         then = f"shared at {status.shared}; for a link, run: hydra-node invite"
-    output.event(
-        "up",
-        f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}; {then}",
-        chain=status.chain,
-        rpc=status.rpc,
-        chain_id=status.chain_id,
-        peer=status.peer,
-        shared=status.shared,
-        directory=str(devnet.folder),
-    )
+    text = f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}; {then}"
+    output.event("up", text, directory=devnet.folder, **asdict(status))
     if client.config.rpc not in ("", status.rpc):
         # The URL is not shown, because it may contain an API key.
         output.note(
@@ -81,8 +74,7 @@ def up(
 
 def _is_wallet_chosen(session: Session) -> bool:
     """Return False if there are several wallets and none is the default. A restart must not then create another."""
-    names = [wallet.name for wallet in session.wallets.list()]
-    return bool(session.config.wallet) or not names or session.wallet_name in names
+    return bool(session.config.wallet) or session.has_wallet or not session.wallets.list()
 
 
 def down(client: Client, output: Output) -> None:

@@ -8,10 +8,9 @@ import typer
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.data_options import COLUMN_MAPPING, GroupByOption, TestOption
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import NumberArgument, reject_conflicts
-from hydra_node.cli.console.output import Output, labeled_state
+from hydra_node.cli.console.options import COLUMN_MAPPING, NumberArgument, reject_conflicts
+from hydra_node.cli.console.output import Output
 from hydra_node.cli.console.scoring import show_coverage
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
@@ -75,7 +74,7 @@ def _handle(client: Client, number: int) -> Job | Campaign:
 
 def _print_job(output: Output, status: JobStatus, currency: Currency) -> None:
     spec = status.spec
-    fields: dict[str, Any] = {"title": None, **labeled_state(vars(status))}
+    fields: dict[str, Any] = {"title": None, **output.status_fields(status)}
     del fields["spec"], fields["pay"]
     fields |= _spec_fields(spec) if spec else {"spec": UNAVAILABLE}
     if output.as_json:
@@ -103,7 +102,7 @@ def _spec_fields(spec: TrainingSpec) -> dict[str, Any]:
 
 def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) -> None:
     """Print a campaign's policy, escrow, deadlines, submissions, and coverage by group."""
-    fields = labeled_state(vars(status))
+    fields = output.status_fields(status)
     del fields["policy"], fields["coverage"], fields["invitations"]
     wanted = _describe_policy(status.policy) if status.policy else {"policy": UNAVAILABLE}
     fields = {"number": status.number} | wanted | fields
@@ -157,8 +156,10 @@ def export(
 def evaluate(
     context: typer.Context,
     jobs: Annotated[list[int], typer.Argument(min=1, help="IDs of finished jobs. The first is the baseline.")],
-    test: TestOption = "",
-    group_by: GroupByOption = [],
+    test: Annotated[str, typer.Option(metavar="FILE", help="Private test set, for results by --group-by COLUMN.")] = "",
+    group_by: Annotated[
+        list[str], typer.Option(metavar="COLUMN", help="Column of the test set that defines groups. Repeatable.")
+    ] = [],
     validation: Annotated[bool, typer.Option("--validation", help="Use each job's own held-out rows.")] = False,
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=COLUMN_MAPPING)],

@@ -1,7 +1,7 @@
 """`hydra-node job list`, which starts faster without the imports of the other job commands."""
 
 from hydra_node.chain.enums import Kind
-from hydra_node.cli.console.output import Output, labeled_state
+from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.roles.participant.listing import summaries
 
@@ -13,6 +13,6 @@ def list_jobs(client: Client, output: Output) -> None:
     """
     found = summaries(client.session, Kind.TRAINING, Kind.CAMPAIGN)
     columns = ("job", "kind", "title", "state", "deposited_wei", "paid_wei", "refunded_wei", "sponsor")
-    rows = [list(labeled_state(vars(each)).values()) for each in found]
+    rows = [list(output.status_fields(each).values()) for each in found]
     empty = "no jobs or campaigns yet; to create a job, see: hydra-node job create --help"
     output.table("jobs", columns, rows, empty, client.session.reader.currency)

@@ -10,6 +10,12 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.session.config import read_setting
 
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
+FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
+
+LicenseOption = Annotated[str, typer.Option("--license", help="License of the data, such as CC0-1.0.")]
+
+COLUMN_MAPPING = ("label", "text", "image", "split", "sheet", "encoding")
+"""The fields of `ReadOptions` that still apply if a campaign or a trained model has already settled the schema."""
 
 
 def given_options(context: typer.Context, *parameters: str) -> list[str]:

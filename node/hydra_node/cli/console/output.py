@@ -30,17 +30,6 @@ _PIPE_WIDTH = 1_000
 """Table width when stdout is not a terminal, so that addresses are never wrapped."""
 
 
-@dataclass(frozen=True, slots=True)
-class Labeled:
-    """A value shown as `code` in JSON output and as `label` in text output."""
-
-    code: str
-    label: str
-
-    def __str__(self) -> str:
-        return self.code
-
-
 @dataclass(frozen=True)
 class Output(Options):
     """Prints a command's results to stdout, and asks before it spends tokens or does what cannot be undone."""
@@ -105,6 +94,12 @@ class Output(Options):
             table.add_row(*(escape(printable(cell)) for cell in cells))
         Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
+    def status_fields(self, status: object) -> dict[str, Any]:
+        """Return the fields of a job's status. Programs see its `state`, and people its `phase` in that place."""
+        fields = dict(vars(status))
+        phase = fields.pop("phase")
+        return fields if self.as_json else fields | {"state": phase}
+
     def note(self, text: str) -> None:
         """Print a line of information. In JSON mode it goes to stderr."""
         self.report(Note(text))
@@ -149,8 +144,6 @@ def format_value(name: str, value: Any, currency: Currency) -> str:
     """Format a field for text output, using the unit suffix of its name."""
     if value is None:
         return ""
-    if isinstance(value, Labeled):
-        return value.label
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, dict):
@@ -165,9 +158,3 @@ def format_value(name: str, value: Any, currency: Currency) -> str:
 def stop_spinner() -> None:
     """Remove the line that shows a `Busy` event, if there is one."""
     _spinner.close()
-
-
-def labeled_state(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Merge the `phase` of a job's status into its `state`: programs see the one, and people the other."""
-    merged = {name: value for name, value in fields.items() if name != "phase"}
-    return merged | {"state": Labeled(fields["state"], fields["phase"])}

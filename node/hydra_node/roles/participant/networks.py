@@ -97,7 +97,7 @@ def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClien
         wanted["wallet"] = wallet  # or the next command would sign here with the former default wallet
     _check_settings(session, wanted, replace=replace)
     store = session.wallets
-    is_new = all(entry.name != wallet for entry in store.list())
+    is_new = not session.has_wallet
     if is_new:
         store.check_free(wallet)
     chain = open_endpoint(url, deployment, session.accounts_folder)

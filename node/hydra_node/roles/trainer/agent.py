@@ -271,7 +271,7 @@ class Trainer:
     async def _wait_until_available(self) -> bool:
         """Wait until the machine's owner allows training, and return whether there is still work to do."""
         session = self._session
-        reason = self._options.availability.current_pause_reason()
+        reason = self._options.pause_reason()
         if reason and session.wants_work:
             session.unload()
             self._report(Notice(f"paused: {reason}", Topic.PAUSED))

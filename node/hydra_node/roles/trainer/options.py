@@ -16,14 +16,6 @@ from hydra_node.protocol.jobs.registration import unallocated_stake
 from hydra_node.runner.sandbox import JobSandbox
 
 
-class Availability:
-    """When a machine may train. This base class allows it at any time."""
-
-    def current_pause_reason(self) -> str:
-        """Return why training must pause now, or an empty string. It is called often, and must not block."""
-        return ""
-
-
 class RemoteWorkers(Protocol):
     """Other devices that compute for a trainer, such as a gateway's browsers."""
 
@@ -47,7 +39,7 @@ class TrainerOptions:
         stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
         min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei. Default: 0.1 tokens.
         worker: Device, threads, CPU limit and memory limit. If it is replaced, a running trainer reloads its model.
-        availability: When this machine may train.
+        pause_reason: Returns why training must pause now, or an empty string. It is called often, and must not block.
         follow: Take job after job, leave those that stall, and treat `stake` as the total for all of them.
         remote: The devices to share the work with.
         owed: Returns the wei in the wallet that belong to others, and are never staked. May block.
@@ -60,7 +52,7 @@ class TrainerOptions:
     stake: int = 0
     min_pay: int | None = None
     worker: WorkerOptions = field(default_factory=WorkerOptions)
-    availability: Availability = field(default_factory=Availability)
+    pause_reason: Callable[[], str] = lambda: ""
     follow: bool = False
     remote: RemoteWorkers | None = None
     owed: Callable[[], int] = lambda: 0

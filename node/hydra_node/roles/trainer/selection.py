@@ -129,7 +129,7 @@ class JobFinder:
             await asyncio.sleep(POLL_SECONDS)
 
     def _pause_reason(self) -> str:
-        return self.options.availability.current_pause_reason() if self.options.follow else ""
+        return self.options.pause_reason() if self.options.follow else ""
 
     async def _until_paused(self) -> None:
         while True:
@@ -244,7 +244,7 @@ class JobFinder:
         while True:
             await asyncio.sleep(POLL_SECONDS)
             forming = set(_training_jobs(self.client, State.FORMING)) - tried
-            if not forming or self.options.availability.current_pause_reason():
+            if not forming or self.options.pause_reason():
                 continue
             job_id = max(forming)
             tried.add(job_id)

@@ -130,7 +130,7 @@ class TrainingSession:
     def may_train(self) -> bool:
         """Whether the machine's owner also allows that now, with the limits under which the model was loaded."""
         is_outdated = self._loaded is not None and self._loaded_under != self._options.worker
-        return self.wants_work and not is_outdated and not self._options.availability.current_pause_reason()
+        return self.wants_work and not is_outdated and not self._options.pause_reason()
 
     def serving(self) -> AbstractContextManager[None]:
         """Serve the journal to the committee and the other trainers while the context is active."""

@@ -89,7 +89,7 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
 async def test_trainer_leaves_the_swarm_pauses_and_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reason = MagicMock(return_value="it is noon")
     events = asyncio.Queue[tuple[str, str]]()
-    options = TrainerOptions(tmp_path, availability=MagicMock(current_pause_reason=reason))
+    options = TrainerOptions(tmp_path, pause_reason=reason)
     trainer = make_trainer(monkeypatch, options, events)
 
     async def expect(*kinds: str) -> None:

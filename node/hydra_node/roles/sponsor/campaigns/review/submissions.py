@@ -114,7 +114,7 @@ class Review:
 
     def submissions(self) -> list[ReviewedSubmission]:
         """Return the submissions, except sealed ones that their contributors have had erased."""
-        verdicts = self._verdicts()
+        verdicts = _read_verdicts(self._delivery, self._ledger)
         invitees = set(self._ledger.invitees(self._delivery.sponsor))
         return [self._summarize(scored, verdicts, invitees) for scored in self._all_scored().values()]
 
@@ -127,7 +127,7 @@ class Review:
         if min(start, count) < 0:
             raise HydraError("start and count must not be negative")
         scored = self._scored(submission)
-        verdicts = self._verdicts()
+        verdicts = _read_verdicts(self._delivery, self._ledger)
         states = verdicts.states(scored)
         matching = [index for index, each in enumerate(states) if state in (None, each)]
         contents = self._delivery.read(submission)
@@ -149,7 +149,7 @@ class Review:
 
     def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
         """Put dropped or flagged `items` into the dataset. Without `items`, only undo the drop of the submission."""
-        if items is not None and self._verdicts().is_dropped(submission):
+        if items is not None and _read_verdicts(self._delivery, self._ledger).is_dropped(submission):
             raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
         self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
 
@@ -160,9 +160,6 @@ class Review:
     def uninvite(self, submission: int) -> None:
         """Undo `invite`, unless a campaign has sent the invitation."""
         self._ledger.remove_invitees(self._delivery.sponsor, [parse_address(self._scored(submission).contributor)])
-
-    def _verdicts(self) -> _Verdicts:
-        return _read_verdicts(self._delivery, self._ledger)
 
     def _all_scored(self) -> dict[int, ScoredSubmission]:
         scored = {submission_number(each.id): each for each in self._delivery.scores.submissions}
