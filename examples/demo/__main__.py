@@ -11,6 +11,7 @@ from examples.demo import program, story, workspace
 from examples.demo.screen import Screen
 from examples.demo.summary import print_report
 from hydra_node.devnet import chains
+from hydra_node.errors import HydraError
 
 
 def main(
@@ -24,8 +25,11 @@ def main(
     A bank's model fails a group that its data lacks. It buys that data and pays for a new model, while participants
     crash and cheat. Exits with status 1 if any check fails.
     """
-    if chains.parse_kind(chain) is None:
-        chains.attach(chain)  # Fail on an unreachable chain before changing any files.
+    if chain not in chains.PROGRAMS:  # Fail on an unreachable chain before changing any files.
+        if not chain.startswith(("http://", "https://")):
+            raise HydraError(f"unknown chain {chain[:80]!r}", expected=f"{', '.join(chains.PROGRAMS)} or a URL")
+        if chains.probe_chain_id(chain) is None:
+            raise HydraError(f"no chain responded at {chain}", remedy="start one, or check the URL")
     with workspace.locked(out) as folder, Screen(Console(stderr=as_json)) as screen:
         out.unlink(missing_ok=True)
         report = program.run(story.run(folder, chain, seed, screen))

@@ -27,6 +27,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file
+from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import read_api_address
 from hydra_node.system import filesystem
@@ -204,7 +205,7 @@ class Cluster(Supervisor):
 
     async def _start_chain(self, chain: str) -> str:
         """Start the chain, unless it is given by its URL, and return its URL."""
-        if chains.parse_kind(chain) is None:
+        if chain not in chains.PROGRAMS:
             return chain
         command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain")))
         await self.launch("chain", command.arguments, command.environment)
@@ -215,7 +216,7 @@ class Cluster(Supervisor):
         """Deploy the contracts, and create and fund a wallet for each name."""
         rpc = Rpc(rpc_url)
         path = self.folder / "deployment.json"
-        deployer = Wallet.from_key(chains.attach(rpc_url).deployer_key())
+        deployer = Wallet.from_key(dev_accounts(chains.DEV_MNEMONIC, 1)[0].key)
         sender = Sender(rpc, deployer, self.folder / "deployer")
         if chain == "ganache":
             brownie.deploy(rpc_url, path, PARAMETERS, self.folder)

@@ -1,4 +1,4 @@
-"""One interface to local chains: embedded, Ganache, Anvil, or an existing endpoint.
+"""One interface to local chains: embedded, Ganache or Anvil.
 
     spec = ChainSpec("ganache", block_time=1)
     with launch(spec, log=Path("chain.log")) as chain:
@@ -39,10 +39,6 @@ CHAIN_ID = 1337
 GAS_LIMIT = 30_000_000
 START_SECONDS = 60.0
 _INSTALL_REMEDY = "use the built-in --chain embedded, or run `make install` in a checkout and use its hydra-node"
-
-
-class UnknownChainError(HydraError):
-    """The value is neither a supported chain nor a URL."""
 
 
 class ChainNotInstalledError(HydraError):
@@ -90,11 +86,11 @@ class ChainCommand:
 
 @dataclass(slots=True)
 class LocalChain:
-    """A running chain. Exiting the context stops `child`, which is None for an externally managed chain."""
+    """A running chain. Exiting the context stops its process, `child`."""
 
     rpc_url: str
     chain_id: int
-    child: supervisor.Child | None = None
+    child: supervisor.Child
     mnemonic: str = field(default=DEV_MNEMONIC, repr=False)
 
     def deployer_key(self) -> bytes:
@@ -104,26 +100,13 @@ class LocalChain:
         return bytes(dev_accounts(self.mnemonic, 1)[0].key)
 
     def stop(self) -> None:
-        if self.child is not None:
-            self.child.stop()
+        self.child.stop()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.stop()
-
-
-def parse_kind(text: str) -> str | None:
-    """Parse `--chain` into a key of PROGRAMS, or None for a URL. Raises UnknownChainError."""
-    if text in PROGRAMS:
-        return text
-    parts = urlsplit(text)
-    if parts.scheme in {"http", "https"} and parts.hostname:
-        return None
-    raise UnknownChainError(
-        f"unknown chain {text[:80]!r}", expected=f"{', '.join(PROGRAMS)} or a URL like http://127.0.0.1:8545"
-    )
 
 
 def command(spec: ChainSpec) -> ChainCommand:
@@ -152,14 +135,6 @@ def launch(spec: ChainSpec, log: Path) -> LocalChain:
             raise PortTakenError(port) from None
         raise ChainFailedError(error.what, remedy=error.remedy) from None
     return LocalChain(url, spec.chain_id, child, spec.mnemonic)
-
-
-def attach(url: str) -> LocalChain:
-    """Connect to the chain running at `url`. Raises ChainFailedError."""
-    chain_id = probe_chain_id(url)
-    if chain_id is None:
-        raise ChainFailedError(f"no chain responded at {url}", remedy="start one, or check the URL")
-    return LocalChain(url, chain_id)
 
 
 def probe_chain_id(url: str) -> int | None:

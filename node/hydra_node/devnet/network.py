@@ -233,8 +233,8 @@ class Devnet:
         self, chain: str | None, block_time: int | None, trainers: int | None, *, bare: bool, is_running: bool
     ) -> _Settings:
         """Complete the given settings with the saved ones. Raises HydraError if this devnet cannot run with them."""
-        if chain is not None and chains.parse_kind(chain) is None:
-            raise HydraError("cannot start an external chain", expected=", ".join(chains.PROGRAMS))
+        if chain is not None and chain not in chains.PROGRAMS:
+            raise HydraError(f"unknown chain {chain[:80]!r}", expected=", ".join(chains.PROGRAMS))
         if bare and trainers is not None:
             raise HydraError("--trainers cannot be used with --bare", remedy="remove one of them")
         if trainers is not None and not 0 <= trainers <= workers.MAX_TRAINERS:
@@ -272,7 +272,6 @@ class Devnet:
                 data = self.folder / "data"
                 spec = chains.ChainSpec(settings.chain, settings.block_time, data=data, mnemonic=mnemonic(self.folder))
                 chain = on_failure.enter_context(_launch(spec, port, self.folder / "chain.log"))
-                assert chain.child is not None
                 url = chain.rpc_url
                 supervisor.PidFile(chain.child.identity, url).save(self.folder / _CHAIN_RECORD)
             deployer = Deployer(self.folder, url)

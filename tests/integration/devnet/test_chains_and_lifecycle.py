@@ -26,11 +26,7 @@ from hydra_node.devnet.chains import (
     ChainNotInstalledError,
     ChainSpec,
     LocalChain,
-    UnknownChainError,
-    attach,
-    free_port,
     launch,
-    parse_kind,
 )
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
@@ -42,10 +38,8 @@ pytestmark = pytest.mark.slow
 
 
 def started(kind: str, directory: Path, block_time: int = 0) -> LocalChain:
-    chosen = parse_kind(kind)
-    assert chosen is not None
     try:
-        return launch(ChainSpec(chosen, block_time=block_time), directory / "chain.log")
+        return launch(ChainSpec(kind, block_time=block_time), directory / "chain.log")
     except ChainNotInstalledError as error:
         pytest.skip(str(error))
 
@@ -109,22 +103,6 @@ def test_create_address_matches_ethereum() -> None:
         creation_address("0xf39Fd6e51aad88F6F4ce6aB8827279cffFb92266", 0)
         == "0x5FbDB2315678afecb367f032d93F642f64180aa3"
     )
-
-
-def test_attach_to_a_running_chain(tmp_path: Path) -> None:
-    with started("embedded", tmp_path) as chain:
-        there = attach(chain.rpc_url)
-        assert (there.chain_id, there.child) == (1337, None)
-        there.stop()
-        assert chain.child is not None and chain.child.process.poll() is None
-
-
-def test_unknown_or_unreachable_chain_is_reported() -> None:
-    assert parse_kind("http://127.0.0.1:8545") is None
-    with pytest.raises(UnknownChainError, match="embedded, ganache, anvil"):
-        parse_kind("genache")
-    with pytest.raises(ChainFailedError, match="no chain responded"):
-        attach(f"http://127.0.0.1:{free_port()}")
 
 
 def test_port_in_use_is_reported(tmp_path: Path) -> None:
