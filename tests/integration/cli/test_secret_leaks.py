@@ -16,6 +16,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.devnet import network_file
 from tests.support.commands import run_in
 
@@ -166,7 +167,7 @@ def test_prompt_input_is_not_echoed(tmp_path: Path) -> None:
                 printed += read_until(terminal, word)
                 wait_for_echo_off(terminal)
                 os.write(terminal, f"{answer}\n".encode())
-            printed += read_until(terminal, "0x58A57ed9d8d624cBD12e2C467D34787555bB1b25")
+            printed += read_until(terminal, Wallet.from_key(KEY).address)
             assert asking.wait(30) == 0
         finally:
             asking.kill()

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import io
 import json
+import os
 import random
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -71,12 +72,15 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
         "--json",
         "--data-dir",
         str(folder),
-        "--upload-limit",
-        str(cap),
         *bootstrap,
     ]
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-m", "hydra_node", *arguments, stdout=asyncio.subprocess.PIPE
+        sys.executable,
+        "-m",
+        "hydra_node",
+        *arguments,
+        stdout=asyncio.subprocess.PIPE,
+        env=os.environ | {"HYDRA_UPLOAD_LIMIT": str(cap)},
     )
     try:
         assert process.stdout is not None

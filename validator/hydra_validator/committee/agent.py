@@ -25,7 +25,8 @@ from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import Review, Role
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.errors import HydraError
-from hydra_node.events import Event, Notice, TokensMoved, Topic
+from hydra_node.events import Event, Notice, TokensMoved
+from hydra_node.events import Topic as CommonTopic
 from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.settlements import round_stage
 from hydra_node.system.allocator import release_freed_memory
@@ -132,7 +133,8 @@ class JobAgent:
             )
             return
         if amount:
-            self._notify(TokensMoved(f"collected {self._client.currency.format(amount)}", Topic.COLLECTED, amount))
+            text = f"collected {self._client.currency.format(amount)}"
+            self._notify(TokensMoved(text, CommonTopic.COLLECTED, amount))
 
     # Accepting
 
@@ -396,9 +398,8 @@ class JobAgent:
         elif self._stage() == proposed:
             await self._watch.call(actions.appeal, self._client, self._job_id, proposed.round)
             await self._watch.call(self._history.refresh)
-            self._notify(
-                TokensMoved(f"appealed for {self._client.currency.format(fee)}", Topic.APPEALED, fee), proposed
-            )
+            text = f"appealed for {self._client.currency.format(fee)}"
+            self._notify(TokensMoved(text, CommonTopic.APPEALED, fee), proposed)
 
     # Calls that anybody may make
 

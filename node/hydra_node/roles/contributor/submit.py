@@ -424,11 +424,8 @@ class Submitter:
             text = f"unreadable ({error})"
         command = self._client.command(f"campaign appeal {self._campaign}")
         remedy = f"to contest it before {format_timestamp(proposed.appeal_end)}, keep this running and run: {command}"
-        self._report(
-            Deadline(
-                f"provisional result: {text}; {remedy}", Topic.PROPOSED, proposed.appeal_end, submission=submission
-            )
-        )
+        message = f"provisional result: {text}; {remedy}"
+        self._report(Deadline(message, Topic.PROPOSED, proposed.appeal_end, submission=submission))
 
     async def _settle_bond(self, submission: int) -> None:
         await asyncio.to_thread(settle_bonds, self._client, submission_id=submission)

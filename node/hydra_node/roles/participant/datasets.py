@@ -103,9 +103,8 @@ def export(session: Session, dataset: str, path: Path) -> int:
     if card:
         with atomic_create(path / "README.md") as temporary:
             temporary.write_text(card, encoding="utf-8", newline="\n")
-    session.report(
-        DatasetStored(f"{pluralize(count, 'item')} written to {path}", Topic.DATASET_EXPORTED, dataset, count)
-    )
+    text = f"{pluralize(count, 'item')} written to {path}"
+    session.report(DatasetStored(text, Topic.DATASET_EXPORTED, dataset, count))
     return count
 
 
@@ -134,9 +133,8 @@ def publish_decrypted(session: Session, dataset: str) -> str:
     def decrypt(ipfs: IpfsClient) -> str:
         public = unseal(ipfs, load_manifest(ipfs, Cid.parse(dataset)), key_ring(session).get_keys)
         cid = str(save(ipfs, public))
-        session.report(
-            DatasetStored(f"dataset {cid}: {pluralize(len(public), 'item')}", Topic.DATASET_UNSEALED, cid, len(public))
-        )
+        text = f"dataset {cid}: {pluralize(len(public), 'item')}"
+        session.report(DatasetStored(text, Topic.DATASET_UNSEALED, cid, len(public)))
         return cid
 
     return with_peers(session, decrypt)
