@@ -121,7 +121,6 @@ async def interrupt(
 ) -> dict[str, str]:
     """Cancel a trainer while it works on job 7, and return its messages by event."""
     monkeypatch.setattr(TrainingSession, "hand_over", AsyncMock(return_value=is_certified))
-    monkeypatch.setattr("hydra_node.roles.trainer.options.Availability.current_pause_reason", lambda _: "")
     events = asyncio.Queue[tuple[str, str]]()
     async with in_background(make_trainer(monkeypatch, options, events, ended_at).run()) as (running,):
         await events.get()
@@ -152,7 +151,7 @@ async def test_a_second_interruption_skips_the_handover_with_a_warning(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, follow: bool
 ) -> None:
     events = asyncio.Queue[tuple[str, str]]()
-    options = TrainerOptions(tmp_path, follow=follow, availability=MagicMock(current_pause_reason=str))
+    options = TrainerOptions(tmp_path, follow=follow)
 
     async def hand_over(_: TrainingSession) -> None:
         running.cancel()
@@ -174,7 +173,7 @@ async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
     monkeypatch.setattr("hydra_node.roles.trainer.selection.POLL_SECONDS", 0)
     monkeypatch.setattr(JobFinder, "_first_suitable", AsyncMock(side_effect=[WrongChainError("no"), "job", "job"]))
     monkeypatch.setattr(agent, "Trainer", lambda *_: trainer)
-    options = TrainerOptions(tmp_path, follow=True, availability=MagicMock(current_pause_reason=str))
+    options = TrainerOptions(tmp_path, follow=True)
     with pytest.raises(BannedError):
         await agent.train(MagicMock(), MagicMock(), options, MagicMock())
     assert trainer.run.await_count == 1

@@ -117,7 +117,7 @@ async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
     monkeypatch.setattr(JobFinder, "_first_suitable", search := AsyncMock(side_effect=[None, job := MagicMock()]))
     availability, reports = MagicMock(), list[tuple[str, int]]()
     availability.current_pause_reason.side_effect = ["it is late", "it is late", "", ""]
-    options = TrainerOptions(tmp_path, availability=availability, follow=True)
+    options = TrainerOptions(tmp_path, pause_reason=availability.current_pause_reason, follow=True)
     finder = JobFinder(
         MagicMock(), MagicMock(), options, lambda event: reports.append((event.message, search.await_count))
     )
@@ -131,7 +131,7 @@ async def test_a_pause_interrupts_the_trial_of_a_job(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(selection, "open_jobs", lambda *_: [7])
     monkeypatch.setattr(selection, "load_spec", lambda *_: test_ended.wait())
     reason, attended = MagicMock(return_value=""), asyncio.Queue[set[int]]()
-    options = TrainerOptions(tmp_path, availability=MagicMock(current_pause_reason=reason), follow=True)
+    options = TrainerOptions(tmp_path, pause_reason=reason, follow=True)
     finder = JobFinder(MagicMock(), MagicMock(), options, MagicMock(), lambda jobs: attended.put_nowait(set(jobs)))
 
     async def search() -> None:
