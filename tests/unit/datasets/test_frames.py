@@ -81,6 +81,7 @@ def test_a_later_edit_does_not_reach_a_frame() -> None:
 def test_dates_periods_and_intervals_keep_their_meaning(tmp_path: Path) -> None:
     days = pd.date_range("2024-01-30", periods=4, name="day")
     data = pd.DataFrame(ROWS, days).assign(month=days.to_period("M"), age=pd.cut([1, 2, 8, 9], [0, 5, 10]))
+    data["born"] = [None, *days.date[1:]]
     data.to_csv(tmp_path / "rows.csv")
     assert read(data) == read(tmp_path / "rows.csv")
 
@@ -123,6 +124,7 @@ def test_errors_name_the_data() -> None:
         (pd.DataFrame(ROWS | {"size": [1, "a", 2, 3]}), "the DataFrame, column 'size'"),
         (pd.DataFrame(ROWS | {"color": ["ada@gmail.com"] * 4}), "personal data"),
         (pd.DataFrame([[1, 2]], columns=["a", "a"]), "duplicate column"),
+        (pd.DataFrame(ROWS | {"day": [pd.Timestamp("2024"), 5, 6, 7]}), "the DataFrame, column 'day'"),
         (pd.DataFrame(), "the DataFrame has no rows"),
         (pd.Series([1]), "the Series cannot be read"),
         (ROWS, "the dict cannot be read"),
@@ -130,3 +132,9 @@ def test_errors_name_the_data() -> None:
     ):
         with pytest.raises(InvalidDataError, match=reason):
             read(data)
+
+
+def test_columns_that_a_dataset_hides_are_not_published() -> None:
+    whole = datasets.Dataset.from_dict(ROWS | {"salary": [1, 2, 3, 4]})
+    assert read(whole.with_format("numpy", columns=list(ROWS)[::-1])) == read(pd.DataFrame(ROWS))
+    assert read(whole.with_format("numpy", columns=["size"], output_all_columns=True)) == read(whole)

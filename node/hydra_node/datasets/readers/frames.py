@@ -131,7 +131,10 @@ def _from_pandas_column(column: Any) -> Any:
     if value_type.startswith(("interval", "period")):  # Arrow would turn the month 2024-01 into the number 648
         return pa.array(column.astype("string"))
     if value_type == "object":
-        return pa.array([_plain(cell) for cell in column], from_pandas=True)
+        array = pa.array([_plain(cell) for cell in column], from_pandas=True)
+        if pa.types.is_temporal(array.type) and array.drop_null().to_pylist() != list(column.dropna()):
+            raise TypeError("Arrow has changed a value")  # among dates, it takes the number 5 for a day in 1970
+        return array
     return pa.array(column.copy(deep=True))  # or Arrow would share memory that the user can still change
 
 
@@ -144,6 +147,8 @@ def _plain(cell: Any) -> Any:
 def _from_hugging_face(data: Any, name: str) -> Any:
     if data.format["type"] == "custom":
         raise InvalidDataError(f"{name} has a transform, which would be ignored", remedy="apply it with .map() instead")
+    if not data.format["output_all_columns"]:  # columns that `set_format` hides must not be published
+        data = data.select_columns([each for each in data.column_names if each in data.format["columns"]])
     # Unlike `data.data`, a slice has the rows that remain after `select`, `filter` and `shuffle`, in their order.
     table = data.with_format("arrow")[:]
     for column, feature in data.features.items():

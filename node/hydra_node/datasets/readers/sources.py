@@ -100,6 +100,8 @@ def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: 
         in_memory = _FrameSource(name, context, extractor)
         in_memory.find_files(options.split, options)
         return in_memory
+    if not name:  # a script's unset variable would publish the current folder
+        raise InvalidDataError("the data is ''", expected="a name")
     path = Path(name).expanduser()
     split = options.split
     with reading(name):
