@@ -1,6 +1,7 @@
 """Take all steps of a trusted job in this process, to the same bits as a swarm of one trainer."""
 
 import asyncio
+import math
 import statistics
 import threading
 import time
@@ -29,6 +30,7 @@ from hydra_node.system import filesystem
 CHECKPOINT_FILE = "checkpoint.safetensors"
 CHECKPOINT_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
+DIVERGED_STEPS = 20  # in a row without a finite loss; fewer may be bad batches, whose gradients count as zero
 _TRAINER = "local"
 
 
@@ -60,6 +62,7 @@ async def train_alone(ipfs: IpfsClient, spec: TrainingSpec, folder: Path, thread
 
     Raises:
         InsufficientMemoryError: The model does not fit on this machine.
+        HydraError: Training has diverged.
     """
     stopping = threading.Event()
 
@@ -88,7 +91,7 @@ def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, repor
     if state.step:
         report(Note(f"resuming after step {state.step * spec.inner_steps:,}"))
 
-    first_step = state.step
+    first_step = last_finite_step = state.step
     started = saved_at = reported_at = time.monotonic()
     losses = []
     while state.step < spec.steps:
@@ -97,6 +100,10 @@ def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, repor
         except CancelledError:
             _save(file, state)
             raise
+        if math.isfinite(losses[-1]):
+            last_finite_step = state.step
+        elif state.step - last_finite_step >= DIVERGED_STEPS:
+            raise HydraError(f"training has diverged: the loss stays {losses[-1]}", remedy="lower --lr")
         now = time.monotonic()
         is_last = state.step == spec.steps
         if is_last or now >= saved_at + CHECKPOINT_SECONDS:

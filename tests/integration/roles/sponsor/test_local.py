@@ -1,5 +1,6 @@
 """A request can be planned and trained with an empty home, and gives the model that a paid job would."""
 
+import asyncio
 import json
 import signal
 from dataclasses import replace
@@ -16,6 +17,7 @@ from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.p2p.host import Host
 from hydra_node.runner import local_training
+from hydra_node.session.node import WalletNode
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, until
 
 
@@ -145,3 +147,33 @@ def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: 
             paid = job.export(tmp_path / f"paid-{name}.safetensors")
             assert Path(paid.file).read_bytes() == Path(local.file).read_bytes()
             assert paid.cid == local.cid
+
+
+@pytest.mark.slow
+def test_a_job_reads_files_by_their_cids(newcomer, table):
+    async def add(_report):
+        async with WalletNode(newcomer.session).guest() as host:
+            return str(await asyncio.to_thread(host.ipfs.add, table.data))
+
+    plan = newcomer.plan_job(replace(table, data=newcomer.session.run(add)))
+    assert plan.train_samples + plan.validation_samples == 300
+
+
+def test_an_empty_name_is_not_the_current_folder(newcomer, table, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(HydraError, match="expected a name"):
+        newcomer.plan_job(replace(table, data=[""]))
+
+
+@pytest.mark.slow
+def test_a_diverged_run_does_not_pass_for_a_success(newcomer, seen, tmp_path):
+    request = JobRequest(
+        model=torch.nn.Linear(3, 1),
+        data={"x": np.random.default_rng(0).uniform(1, 2, size=(200, 3)).astype(np.float32)},
+        loss=lambda model, batch: (model(batch["x"])[:, 0] + 9).sqrt(),
+        training=TrainingOptions(steps=40, lr=10),
+    )
+    with pytest.raises(HydraError, match="diverged"):
+        newcomer.train_locally(request, tmp_path / "out")
+    newcomer.train_locally(replace(request, training=TrainingOptions(steps=3, lr=10)), tmp_path / "out")
+    assert any("did not lower the validation loss" in each.message for each in seen)

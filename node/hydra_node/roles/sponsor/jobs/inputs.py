@@ -139,13 +139,13 @@ def temporary_store() -> Iterator[BlockStore]:
 
 @contextlib.asynccontextmanager
 async def open_store(session: Session, inputs: JobInputs, store: BlockStore) -> AsyncIterator[IpfsClient]:
-    """Yield a client of a temporary store. It contacts peers only if the inputs include a CID, to read that dataset."""
+    """Yield a client of a temporary store. It contacts peers only if the inputs include a CID, to read that data."""
     sources = list(inputs.sources.values())
     if inputs.holdout:
         sources.append(inputs.holdout.source)
     async with contextlib.AsyncExitStack() as stack:
         fetch = None
-        if any(map(importing.dataset_cid, sources)):
+        if any(importing.dataset_cid(each) or importing.file_cid(each) for each in sources):
             chain = await asyncio.to_thread(reachable_chain, session)
             host = await stack.enter_async_context(WalletNode(session).guest(chain))
             fetch = partial(_fetch_through, host, store)

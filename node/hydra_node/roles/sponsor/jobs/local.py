@@ -6,6 +6,7 @@ The plan, the steps and the export are those of a paid job with one trainer, so 
 import asyncio
 import contextlib
 import hashlib
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -16,7 +17,7 @@ from filelock import FileLock, Timeout
 
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Notice, Plan, Topic
+from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import DEFAULT_TRAINERS
 from hydra_node.roles.sponsor.jobs import export, summary
@@ -115,6 +116,12 @@ def _locked(folder: Path) -> Iterator[None]:
         lock.release()
 
 
+def _flush(out: Path) -> None:
+    for path in filter(Path.is_file, (out, *out.rglob("*"))):
+        with path.open("rb+") as file:
+            os.fsync(file.fileno())
+
+
 async def _measure_and_export(
     ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
 ) -> ModelExported:
@@ -123,6 +130,8 @@ async def _measure_and_export(
 
     report(Busy("waiting for the model's results"))
     metrics = await asyncio.to_thread(validation.measure, ipfs, trained)
+    if metrics and not metrics["after"]["loss"] < metrics["before"]["loss"]:  # also if it is NaN
+        report(Note("warning: training did not lower the validation loss; try a lower learning rate, or more data"))
     outcome = None
     if inputs.holdout:
         # Planning has read the test set, and reported all that there is to say about it.
@@ -131,6 +140,7 @@ async def _measure_and_export(
 
     report(Busy("waiting for the export"))
     await export.write_model(ipfs, trained, out, outcome, metrics)
+    await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
     lines = [f"{out}: the model of this run, {trained.checkpoint}", *validation.describe_stages(metrics)]
     exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(out), metrics)
     report(exported)
