@@ -88,7 +88,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
 
     async def work(report: Listener) -> None:
         # Trainers do not relay, so those behind NAT depend on validators.
-        async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED)) as (host, _):
+        async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED), is_protected=True) as (host, _):
             text = f"validator {chain.address} at {host.address}"
             report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
             services = Services.create(host, chain, report, device, ray)

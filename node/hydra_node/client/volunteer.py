@@ -99,7 +99,8 @@ class Volunteer:
     def stop(self) -> bool:
         """Stop the daemon, its start at login and all work that shares its node, and return whether any was running.
 
-        The stake stays in place. If the configuration names a wallet, the daemons of other wallets continue.
+        The stake stays in place, and a validator or gateway keeps running.
+        If the configuration names a wallet, the daemons of other wallets continue.
         """
         session = self._session
         session.report(Busy("stopping; a trainer first hands its last steps over to the validators"))
@@ -114,9 +115,14 @@ class Volunteer:
                 stopped.add(enrolled)
         elif self._is_enrollment_in_use():
             session.note(f"{enrolled} still volunteers; to end that: hydra-node volunteer stop --wallet {enrolled}")
-        if background.stop(WalletNode(session).folder):
+        folder = WalletNode(session).folder
+        if background.stop(folder, lambda each: not each.is_protected):
             stopped.add(session.wallet_name)
-        for wallet in sorted(stopped):
+        unattended = set(stopped)
+        if spared := [each.pid for each in processes(folder).values() if each.is_protected]:
+            session.note(f"the validator or gateway keeps running as process {spared[0]}; stop it where you started it")
+            unattended.discard(session.wallet_name)
+        for wallet in sorted(unattended):
             background.warn_unattended(session, wallet)
         return bool(stopped)
 

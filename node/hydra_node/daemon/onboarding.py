@@ -199,7 +199,7 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
 def _require_no_other_trainer(session: Session, volunteer: int | None) -> None:
     for each in processes(WalletNode(session).folder).values():
         if each.rank is Rank.EXCLUSIVE and each.pid != volunteer:
-            remedy = f"choose another --wallet, or run: hydra-node volunteer stop --wallet {session.wallet_name}"
+            remedy = "choose another --wallet, or stop that process"
             raise HydraError(f"process {each.pid} already works with this wallet", remedy=remedy)
 
 

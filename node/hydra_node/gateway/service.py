@@ -131,7 +131,10 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
             await serve(ledger, report)
 
     async def serve(ledger: PayoutBook, report: Listener) -> None:
-        async with node.exclusive(chain, keys=True) as (host, me), contextlib.AsyncExitStack() as stack:
+        async with (
+            node.exclusive(chain, keys=True, is_protected=True) as (host, me),
+            contextlib.AsyncExitStack() as stack,
+        ):
             payouts = Payouts(chain, host, ledger, report)
             relayer = Relayer(host, chain, budget, options.campaigns, payouts.owed)
             await stack.enter_async_context(relayer.running())

@@ -101,13 +101,15 @@ class WalletNode:
 
     @contextlib.asynccontextmanager
     async def exclusive(
-        self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False
+        self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False, is_protected: bool = False
     ) -> AsyncIterator[tuple[Host, Registration]]:
         """Take the node over for a role that needs its peer key. Raises DirectoryBusyError if another one has it.
 
-        Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`.
+        Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`
+        and `ProcessRecord`.
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
+            me.update(is_protected=is_protected)
             candidate = Candidate(self.folder, me, partial(self.running, client, options, keys=keys))
             async with candidate.run_election():
                 assert candidate.host is not None

@@ -38,6 +38,7 @@ class ProcessRecord(msgspec.Struct):
         address: The node's multiaddr, while this process runs the node.
         attending: The jobs that it handles itself, and which the node therefore leaves alone.
         until_idle: Whether it exits when no duty is left.
+        is_protected: Whether `volunteer stop` spares it. Others depend on a validator or a gateway.
     """
 
     pid: int
@@ -47,6 +48,7 @@ class ProcessRecord(msgspec.Struct):
     address: str = ""
     attending: tuple[int, ...] = ()
     until_idle: bool = False
+    is_protected: bool = False
 
 
 class Registration:

@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+import hydra_validator
 from hydra_node import Activity, Client, Config, HydraError, events
 from hydra_node.daemon import background
 from hydra_node.roles.participant import diagnosis
@@ -230,3 +231,13 @@ def test_a_bootstrap_peer_needs_neither_a_wallet_nor_a_chain(home: Path) -> None
     assert "serving at" in Path(status["log"]).read_text()
     command(home, "stop")
     assert "not running" in command(home, "status") and not list(home.glob("keystore/*"))
+
+
+def test_stopping_the_daemon_leaves_a_validator_running(operator: Client) -> None:
+    seen: list[events.Event] = []
+    client = Client(replace(operator.config, wallet="vera"), password=PASSWORD, on_event=seen.append)
+    operator.devnet.fund(client.create_wallet(), 900)
+    with hydra_validator.run(client, stake=900) as validating:
+        next(event for event in validating.watch() if event.kind == "staked")
+        assert not client.volunteer.stop() and client.volunteer.status().pid
+        assert any("keeps running" in each.message for each in seen)

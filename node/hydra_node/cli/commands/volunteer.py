@@ -146,11 +146,13 @@ def stop(
 ) -> None:
     """Stop the node and every command that shares it, and no longer start at login.
 
+    A validator or gateway keeps running.
+
     Example: hydra-node volunteer stop
     """
     volunteer = client.volunteer
     was_running = volunteer.stop()
-    text = "the node is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
+    text = "the daemon is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
     output.event("volunteer_stopped", text, was_running=was_running)
     if forget_password:
         volunteer.forget_password()
