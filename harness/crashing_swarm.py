@@ -14,6 +14,7 @@ from typing import Any
 
 import numpy as np
 
+from harness.identities import seeded_identity
 from harness.networks import Switch
 from harness.processes import emit
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
@@ -23,7 +24,6 @@ from hydra_node.allreduce.options import CollectiveOptions
 from hydra_node.allreduce.runtime.driver import Collective
 from hydra_node.batching.telemetry import Telemetry
 from hydra_node.p2p.address import PeerAddress
-from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.system import allocator
 
@@ -75,7 +75,7 @@ class ConstantWorkload:
 
 async def run_member(rank: int, peers: int, megabytes: int, host: str, entry: str) -> None:
     """Run one member. Rank 0 only serves as the bootstrap peer."""
-    identity = Identity.from_seed(bytes([rank + 1]) * 32)
+    identity = seeded_identity(bytes([rank + 1]) * 32)
     async with PeerNode.start(identity, host, bootstrap=[] if entry == "-" else [PeerAddress.parse(entry)]) as node:
         emit(event="up", address=str(node.address), peer=node.peer_id)
         if entry == "-":

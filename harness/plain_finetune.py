@@ -96,7 +96,7 @@ class PlainModel:
         """Merge any adapters into the model and return a copy of all parameters as one vector."""
         if isinstance(self.model, peft.PeftModel):
             if self.settings.trained_tokens:
-                token_rows.merge(self.model)
+                _merge_token_rows(self.model)
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
 
@@ -245,3 +245,14 @@ def compare(folder: Path, data: JobData, add: Callable[..., None], note: Callabl
         "within 1 point of plain": abs(hydra["accuracy"] - plain["accuracy"]) <= 0.01,
         "5 points better than the start": hydra["accuracy"] >= start["accuracy"] + 0.05,
     }
+
+
+def _merge_token_rows(model: Any) -> None:
+    """Add what was learned since `token_rows.make_trainable` to the model's weights, and restore its layers."""
+    output = model.get_output_embeddings()
+    embedding = model.get_input_embeddings()
+    with torch.no_grad():
+        output.weight[output.tokens] += output.change
+    model.set_output_embeddings(output.base_layer)
+    if isinstance(embedding, type(output)):
+        model.set_input_embeddings(embedding.base_layer)

@@ -12,6 +12,8 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from hydra_node.p2p.dht import messages, records, service
 from hydra_node.p2p.dht.messages import Contact
 from hydra_node.p2p.dht.service import Dht, LookupState
@@ -186,9 +188,8 @@ class World:
         self._count += 1
         number = self._count
         address = (f"{11 + number // 65536}.{number // 256 % 256}.{number % 256}.1", 4001)
-        identity = FakeIdentity.from_seed(
-            hashlib.sha256(str(state).encode()).digest() if state else self.draw.randbytes(32)
-        )
+        seed = hashlib.sha256(str(state).encode()).digest() if state else self.draw.randbytes(32)
+        identity = FakeIdentity(Ed25519PrivateKey.from_private_bytes(seed))
         loop = asyncio.get_running_loop()
         dht = Dht(identity, bootstrap, state, clock=lambda: START + ahead + loop.time())
         node = Node(f"name/{number}", dht, address)

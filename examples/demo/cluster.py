@@ -29,7 +29,7 @@ from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file
 from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import read_api_address
+from hydra_node.p2p.host import API_FILE
 from hydra_node.system import filesystem
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
@@ -141,7 +141,7 @@ class Cluster(Supervisor):
             peer = await self.event("serve", "serving")
             self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
             network_file.write(self.folder, rpc_url, (peer["address"],))
-            api = read_api_address(self.folder / "serve")
+            api = (self.folder / "serve" / API_FILE).read_text(encoding="ascii")
             with IpfsClient(api) as self.ipfs:
                 yield self
 

@@ -20,7 +20,7 @@ from hydra_node.ipfs.ipld.links import decode_links
 from hydra_node.ipfs.ipld.unixfs import CHUNK_BYTES, cid_of
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange.blocks import FETCH_SECONDS
-from hydra_node.p2p.host import Host, read_api_address
+from hydra_node.p2p.host import API_FILE, Host
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import stake_up_to
@@ -52,7 +52,7 @@ async def accuse_at_the_limits(job: AuditedJob, accuser: str, *, warm: str) -> i
     sizes = [limit - 1, limit, limit + 1, 2 * limit + 4 * CHUNK_BYTES + 1]
     data = random.Random(1).randbytes(max(sizes))
     await asyncio.to_thread(stake_up_to, job.client(accuser), STAKE + len(sizes) * BOND)
-    with IpfsClient(read_api_address(job.agents[warm].folder)) as ipfs:
+    with IpfsClient((job.agents[warm].folder / API_FILE).read_text(encoding="ascii")) as ipfs:
         for size in sizes:
             await asyncio.to_thread(ipfs.add, data[:size], pin=False)
             await job.accuse_file(accuser, str(await asyncio.to_thread(job.host.ipfs.add, data[:size])))

@@ -8,7 +8,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.enums import Role
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.p2p.host import read_api_address
+from hydra_node.p2p.host import API_FILE
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
@@ -24,7 +24,7 @@ def owed(friends: Friends, client: ChainClient, job: int) -> Counter[str]:
     keeper = VALIDATORS[0]
     with (
         friends.network.joined(MACHINES.index(keeper)),
-        IpfsClient(read_api_address(friends.node_folder(keeper))) as ipfs,
+        IpfsClient((friends.node_folder(keeper) / API_FILE).read_text(encoding="ascii")) as ipfs,
     ):
         samples = certified_samples(ipfs, head.certifications)
     wallets = enrollment_of(client, job).wallets

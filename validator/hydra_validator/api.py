@@ -102,8 +102,8 @@ def verify(client: Client, job: int, *, device: str = "cpu") -> ResultChecked:
     """Recompute the latest result of a job or campaign from public data. This needs no stake or wallet.
 
     Raises:
-        NoResultError: No round has a result yet.
-        HydraError: It is a campaign, and the validator extra is missing. A training job needs no extra.
+        HydraError: No round has a result yet, or it is a campaign and the validator extra is missing. A training job
+            needs no extra.
     """
     chain = client.session.reader
 

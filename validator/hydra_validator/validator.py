@@ -25,10 +25,6 @@ from hydra_validator.events import ValidatorTopic
 MIN_CHECK_SECONDS = 60
 
 
-class NoResultError(HydraError):
-    """A job has no result that could be verified."""
-
-
 @dataclass(frozen=True, slots=True)
 class Validator:
     """A service that sits on committees and juries, and appeals false results.
@@ -110,7 +106,7 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
         The result's `ResultProposed` or `RoundSettled` event, and whether it holds.
 
     Raises:
-        NoResultError: No round has a result yet.
+        HydraError: No round has a result yet.
     """
     watch = services.watch
     history = watch.client.history
@@ -123,7 +119,7 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
         ]
         results.sort(key=lambda event: event.position())
         if not results:
-            raise NoResultError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
+            raise HydraError(f"job {job_id} has no result yet", remedy=f"see: hydra-node job show {job_id}")
         deadline = watch.now + max(MIN_CHECK_SECONDS, lifecycle.job_state(history, job_id).window)
         async with in_background(judge.run()):
             check = await judge.check(proposal_of(history, results[-1]), deadline)

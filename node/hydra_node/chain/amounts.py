@@ -17,7 +17,6 @@ MAX_AMOUNT = 2**256 - 1
 Rounding = Literal["down", "up", "exact"]
 _SHOWN_DECIMALS = 2
 _SIGNIFICANT_DIGITS = 4
-_NEGLIGIBLE = "0.000001"
 
 SYMBOL = re.compile(r"[A-Za-z]{2}[A-Za-z0-9._+-]{0,14}")
 """Symbols that are safe in a terminal, a shell and a page, and cannot pass for part of a number, as "e6" or "k" can."""
@@ -92,12 +91,6 @@ class Currency:
         whole, fraction = divmod(size, self.unit)
         decimals = f".{fraction:0{self.decimals}d}".rstrip("0").rstrip(".")
         return f"{'-' if wei < 0 else ''}{whole}{decimals} {self.symbol}"
-
-    def describe(self, wei: int) -> str:
-        """Write an amount like `format`, but abbreviate the few wei that dividing a reward leaves over."""
-        if 0 < wei < self.at_least(_NEGLIGIBLE):
-            return f"under {_NEGLIGIBLE} {self.symbol}"
-        return self.format(wei)
 
 
 ETHER = Currency("ETH", 18)

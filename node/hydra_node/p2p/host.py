@@ -174,14 +174,6 @@ def _published(path: Path, text: str) -> Iterator[None]:
         filesystem.remove(path)
 
 
-def read_api_address(directory: Path) -> str:
-    """Return the Kubo RPC URL of the host running in `directory`. Raises DirectoryBusyError."""
-    try:
-        return (directory / API_FILE).read_text(encoding="ascii")
-    except FileNotFoundError:
-        raise DirectoryBusyError(f"the node in {directory} is starting or shutting down", remedy="try again") from None
-
-
 def _known_peers(directory: Path) -> list[PeerAddress]:
     """Return the address of the directory's node, if it runs, and those of the peers that it has saved."""
     saved = [each for each in read_addresses(directory / "peer" / PEERSTORE_FILE) if each.relay is None]

@@ -104,11 +104,6 @@ class Identity:
         return cls(Ed25519PrivateKey.generate())
 
     @classmethod
-    def from_seed(cls, seed: bytes) -> Self:
-        """Derive an identity from a 32-byte secret `seed`."""
-        return cls(Ed25519PrivateKey.from_private_bytes(seed))
-
-    @classmethod
     def load_or_create(cls, path: Path) -> Self:
         """Load an identity, creating it first if necessary. Concurrent callers all get the same key.
 

@@ -75,7 +75,6 @@ async def in_background(*work: Coroutine[Any, Any, None]) -> AsyncIterator[list[
         raise failed.exceptions[0] from failed.exceptions[0].__cause__
 
 
-T = TypeVar("T")
 MAX_THREADS = 64
 """Threads for `asyncio.to_thread`. A few long transfers would occupy the default of cores + 4 and stall the node."""
 
@@ -89,7 +88,7 @@ def _factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-def run(main: Coroutine[Any, Any, T]) -> T:
+def run(main: Coroutine[Any, Any, _T]) -> _T:
     """Run a coroutine like `asyncio.run`, on uvloop if available."""
     with asyncio.Runner(loop_factory=_factory()) as runner:
         runner.get_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS, "asyncio"))

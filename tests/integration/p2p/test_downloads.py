@@ -21,7 +21,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.exchange import blocks
 from hydra_node.p2p.exchange.blocks import PROTOCOL, BlockExchange, Downloads
-from hydra_node.p2p.host import read_api_address
+from hydra_node.p2p.host import API_FILE
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.p2p.transport.connection import Handler
@@ -86,7 +86,7 @@ async def served(folder: Path, *start: str, cap: float) -> AsyncIterator[Served]
         assert process.stdout is not None
         async with asyncio.timeout(TIMEOUT):
             said = json.loads(await process.stdout.readline())
-        with IpfsClient(read_api_address(folder)) as ipfs:
+        with IpfsClient((folder / API_FILE).read_text(encoding="ascii")) as ipfs:
             yield Served(process, folder, said["address"], ipfs)
     finally:
         with contextlib.suppress(ProcessLookupError):

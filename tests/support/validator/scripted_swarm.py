@@ -11,6 +11,7 @@ import numpy as np
 from msgspec import structs
 
 from examples.demo.adversaries.gradients import Adversary
+from harness.identities import seeded_identity
 from hydra_node.allreduce.core import commit_proof, record
 from hydra_node.allreduce.core.keys import IdentityKeys
 from hydra_node.allreduce.core.log import Entry
@@ -65,7 +66,7 @@ def samples(count: int = 90) -> Samples:
 
 def identities(count: int) -> list[Identity]:
     """Return the same keys in every run, in the order of their peer IDs."""
-    keys = [Identity.from_seed(hashlib.sha256(bytes([index])).digest()) for index in range(count)]
+    keys = [seeded_identity(hashlib.sha256(bytes([index])).digest()) for index in range(count)]
     return sorted(keys, key=lambda key: str(key.peer_id))
 
 

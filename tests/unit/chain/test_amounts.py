@@ -22,7 +22,7 @@ def test_a_shown_balance_can_be_spent_and_a_shown_minimum_suffices(currency: Cur
 
 def test_amounts_have_the_decimals_of_their_token() -> None:
     assert USDC.parse("5 USDC") == USDC.parse("5") == 5_000_000
-    assert USDC.describe(1) == "0.000001 USDC"
+    assert USDC.format(1) == "0.000001 USDC"
     assert Currency("GUSD", 2).at_least("0.001") == 1
 
 
@@ -79,7 +79,7 @@ def test_invalid_amounts_are_rejected(text: str) -> None:
 
 def test_format_keeps_the_sign_and_strips_zeros() -> None:
     assert HYDRA_TOKEN.format(HYDRA_TOKEN.unit) == "1 HYDRA"
-    assert (HYDRA_TOKEN.describe(1), HYDRA_TOKEN.describe(0)) == ("under 0.000001 HYDRA", "0 HYDRA")
+    assert HYDRA_TOKEN.format(0) == "0 HYDRA"
     assert HYDRA_TOKEN.format(1) == "0.000000000000000001 HYDRA"
     assert HYDRA_TOKEN.format(-3 * HYDRA_TOKEN.unit // 2) == "-1.5 HYDRA"
 

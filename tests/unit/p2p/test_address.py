@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.host import default_listen_address, parse_listen
-from hydra_node.p2p.identity import Identity
 
 EVERYWHERE = "[::]:0" if socket.has_dualstack_ipv6() else "0.0.0.0:0"
-PEER = Identity.from_seed(bytes(32)).peer_id
+PEER = seeded_identity(bytes(32)).peer_id
 
 
 @pytest.mark.parametrize("text", [f"/ip4/127.0.0.1/tcp/4001/p2p/{PEER}", f"/ip6/::1/tcp/65535/p2p/{PEER}"])

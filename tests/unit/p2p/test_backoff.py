@@ -2,11 +2,12 @@
 
 import random
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.backoff import INITIAL_DELAY, MAX_DELAY, MAX_PEERS, Backoff
 from hydra_node.p2p.errors import PeerUnreachableError
-from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.identity import PeerId
 
-PEER = Identity.from_seed(bytes(32)).peer_id
+PEER = seeded_identity(bytes(32)).peer_id
 
 
 def test_delay_is_capped_and_resets_on_success() -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.errors import IdentityFileUnusableError, InvalidPeerIdError
 from hydra_node.p2p.identity import Identity, parse_peer_id, peer_id_of, public_key_of, verify
 from tests.support.systems import WINDOWS, has_mode
@@ -24,7 +25,7 @@ def base58(data: bytes) -> str:
 
 
 def test_peer_id_is_the_libp2p_form_of_the_public_key() -> None:
-    identity = Identity.from_seed(RFC8032_SEED)
+    identity = seeded_identity(RFC8032_SEED)
     assert identity.public_key == RFC8032_PUBLIC
     assert identity.peer_id == base58(bytes.fromhex("002408011220") + RFC8032_PUBLIC)
     assert identity.peer_id.startswith("12D3KooW")
@@ -96,5 +97,5 @@ def test_unwritable_directory_is_reported() -> None:
 
 
 def test_repr_hides_private_key() -> None:
-    identity = Identity.from_seed(RFC8032_SEED)
+    identity = seeded_identity(RFC8032_SEED)
     assert repr(identity) == f"Identity({identity.peer_id})"

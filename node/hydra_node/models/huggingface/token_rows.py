@@ -57,14 +57,3 @@ def make_trainable(model: Any, tokens: Sequence[int]) -> None:
     model.set_output_embeddings(_ChangedRows(output, tokens, change))
     if embedding.weight is output.weight:
         model.set_input_embeddings(_ChangedRows(embedding, tokens, change))
-
-
-def merge(model: Any) -> None:
-    """Add what was learned since `make_trainable` to the model's weights, and restore its layers."""
-    output = model.get_output_embeddings()
-    embedding = model.get_input_embeddings()
-    with torch.no_grad():
-        output.weight[output.tokens] += output.change
-    model.set_output_embeddings(output.base_layer)
-    if isinstance(embedding, _ChangedRows):
-        model.set_input_embeddings(embedding.base_layer)

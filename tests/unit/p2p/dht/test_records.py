@@ -5,6 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.dht import records as storage_module
 from hydra_node.p2p.dht.records import (
     MAX_PUBLISHERS,
@@ -23,8 +24,8 @@ from hydra_node.p2p.errors import InvalidDhtRecordError
 from hydra_node.p2p.identity import Identity
 
 NOW = 1_700_000_000
-ALICE = Identity.from_seed(b"a" * 32)
-BOB = Identity.from_seed(b"b" * 32)
+ALICE = seeded_identity(b"a" * 32)
+BOB = seeded_identity(b"b" * 32)
 KEY = "provider/x"
 LOCATION = location_of(KEY)
 

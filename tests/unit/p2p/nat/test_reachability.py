@@ -5,11 +5,11 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.address import PeerAddress, local_hosts
-from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.nat.reachability import DialBackReport, DialBackResult, Reachability, addresses
 
-ME, *OTHERS = (Identity.from_seed(bytes([n]) * 32).peer_id for n in range(5))
+ME, *OTHERS = (seeded_identity(bytes([n]) * 32).peer_id for n in range(5))
 HOME = PeerAddress("192.168.1.7", 4001, ME)
 RELAYS = [PeerAddress(f"203.0.113.{n}", 4001, peer) for n, peer in enumerate(OTHERS, 1)]
 

@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
+from harness.identities import seeded_identity
 from hydra_node.p2p.address import PeerAddress
 from hydra_node.p2p.dht.service import load_state
-from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.peerstore import (
     MAX_ADDRESSES,
     PeerStore,
@@ -16,7 +16,7 @@ from hydra_node.p2p.transport.peerstore import (
     save_state,
 )
 
-PEER = Identity.from_seed(bytes(32)).peer_id
+PEER = seeded_identity(bytes(32)).peer_id
 
 
 def address(port: int) -> PeerAddress:
