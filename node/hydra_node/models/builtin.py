@@ -17,6 +17,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import feature_shape, to_features
+from hydra_node.datasets.readers import frames
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -143,13 +144,13 @@ def load_exported(path: str | Path) -> nn.Module:
     return _load(Path(path))[0]
 
 
-def classify(path: str | Path, rows: Sequence[Mapping[str, Any]]) -> list[str]:
+def classify(path: str | Path, rows: Sequence[Mapping[str, Any]] | frames.InMemoryData) -> list[str]:
     """Predict class names with an exported `mlp` or `cnn`, encoding the inputs as in training.
 
     Args:
         path: Folder or .safetensors file written by `hydra-node job export`.
         rows: At least one row with a value for each input column, as in the source data. None is a missing value, and
-            an image is the bytes of its file.
+            an image is the bytes of its file. It may also be a DataFrame or a `datasets.Dataset`.
 
     Returns:
         The most likely class of each row.
@@ -157,6 +158,11 @@ def classify(path: str | Path, rows: Sequence[Mapping[str, Any]]) -> list[str]:
     Raises:
         InvalidDataError: A column is absent or a value does not fit it.
     """
+    if frames.is_in_memory(rows):
+        frame = frames.to_frame(rows)
+        rows = [row for table in frame.splits.values() for _, row in frames.read_split(table, frame.name)]
+    if not isinstance(rows, Sequence) or not rows or not isinstance(rows[0], Mapping):
+        raise InvalidDataError("no rows to classify", expected="a list of dicts, a DataFrame or a datasets.Dataset")
     module, recipe = _load(Path(path))
     inputs = with_role(recipe.columns, "input")
     converted: list[dict[str, Any]] = [{} for _ in rows]

@@ -219,7 +219,7 @@ class Session:
         url = self.config.rpc or (devnet.rpc if devnet else "")
         if not url:
             raise NoNetworkError(
-                "no RPC endpoint configured",
+                "no network is configured",
                 remedy="to join a network: hydra-node join LINK; to start a local one: hydra-node devnet up",
             )
         return url

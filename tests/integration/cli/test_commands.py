@@ -478,12 +478,12 @@ def test_corrupt_keystore_is_reported(tmp_path: Path) -> None:
 
 def test_only_wallet_is_the_default(tmp_path: Path) -> None:
     assert run_in(tmp_path, "wallet", "new", "bob").returncode == 0
-    assert_error(run_in(tmp_path, "balance"), "no RPC endpoint configured")
+    assert_error(run_in(tmp_path, "balance"), "no network is configured")
     assert run_in(tmp_path, "wallet", "new", "tom").returncode == 0
     assert_error(run_in(tmp_path, "balance"), "'me'", "--wallet bob", "hydra-node config set wallet bob")
     (tmp_path / "other").mkdir()
     (tmp_path / "keystore" / "tom.json").rename(tmp_path / "other" / "tom.json")
-    assert_error(run_in(tmp_path, "balance", "--keystore", str(tmp_path / "other")), "no RPC endpoint configured")
+    assert_error(run_in(tmp_path, "balance", "--keystore", str(tmp_path / "other")), "no network is configured")
     assert_error(run_in(tmp_path, "balance", "--wallet", "me"), "'me'")
 
 

@@ -3,10 +3,14 @@
 import asyncio
 import json
 import signal
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 
+import datasets
 import numpy as np
+import pandas as pd
 import pytest
 import torch
 from safetensors.torch import load_model
@@ -53,6 +57,33 @@ def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, t
     assert "own machine" in card and "south" in card and "hydra-node job" not in card and "None" not in card
     assert [each.steps for each in seen if isinstance(each, events.Progress)][-1] == 40
     assert not [each for each in newcomer.config.home.rglob("*") if each.is_file()]
+
+
+def test_a_model_classifies_the_kinds_of_data_on_which_it_can_train(newcomer, table, tmp_path):
+    newcomer.train_locally(table, tmp_path / "out")
+    frame = pd.DataFrame({"x": [2, -2], "y": [1, -1], "region": ["north", "south"]})
+    for rows in (frame, datasets.Dataset.from_pandas(frame).class_encode_column("region")):
+        assert classify(tmp_path / "out", rows) == ["yes", "no"]
+    for wrong in ([], frame[:0], "rows.csv", {"x": 2}, frame.to_numpy(), [[2, 1, "north"]]):
+        with pytest.raises(HydraError, match="expected a list of dicts"):
+            classify(tmp_path / "out", wrong)
+
+
+def test_the_errors_of_a_local_run_speak_of_no_pay_or_publication(newcomer, table, tmp_path):
+    for request, out in ((table, tmp_path), (replace(table, test=table.data), tmp_path / "out")):
+        with pytest.raises(HydraError, match=r"exists|part of the training data") as caught:
+            newcomer.train_locally(request, out)
+        assert "paid" not in str(caught.value) and "public" not in str(caught.value)
+
+
+@pytest.mark.slow
+def test_a_mistake_in_the_data_does_not_wait_for_torch(table, tmp_path, monkeypatch):
+    monkeypatch.setenv("HYDRA_HOME", str(tmp_path / "empty"))
+    command = ["job", "create", "--dry-run", "--model", "mlp", "--data", table.data, "--test", "absent.csv"]
+    run = subprocess.run(
+        [sys.executable, "-Ximporttime", "-m", "hydra_node", *command], capture_output=True, check=False
+    )
+    assert b"absent.csv does not exist" in run.stderr and b"torch.nn" not in run.stderr
 
 
 def test_a_local_run_trains_the_sponsors_own_module(newcomer, tmp_path):

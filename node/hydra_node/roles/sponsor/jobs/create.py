@@ -54,7 +54,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     """
     require_type("request", request, JobRequest)
     if out:
-        check_out(request, out)
+        check_out(request, out, "choose another --out; if this request has a job already, it is not paid again")
     inputs = resolve_inputs(session, request)
     # Naming the same trainers in another order or spelling must not escrow a second reward.
     request = replace(request, trainers=inputs.trainers)
@@ -109,7 +109,7 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
     with temporary_store() as store:
         planned = _plan(session, request, inputs, store, chain)
     if chain is None:
-        return summary.show_unpriced(planned, session.report, "that takes a network, whereas --local trains for free")
+        return summary.show_unpriced(planned, session.report, "join a network for a price, or use --local for free")
     if request.reward == "" and chain.deployment.chain_id not in LOCAL_CHAINS:
         return summary.show_unpriced(planned, session.report, "pass --reward")
     return _review(session, request, planned, quote(chain, request, planned))

@@ -108,12 +108,10 @@ def _reject_reading_options(request: JobRequest) -> None:
         )
 
 
-def check_out(request: JobRequest, out: Path) -> None:
+def check_out(request: JobRequest, out: Path, remedy: str = "choose another --out") -> None:
     """Raise a HydraError unless the model of a request can be saved as `out`."""
     if out.exists():
-        raise InvalidOptionError(
-            f"{out} exists", remedy="choose another --out; if this request has a job already, it is not paid again"
-        )
+        raise InvalidOptionError(f"{out} exists", remedy=remedy)
     check_destination(out)
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
     # The test set is no part of the key, but it is read after the export.
@@ -122,9 +120,7 @@ def check_out(request: JobRequest, out: Path) -> None:
         paths.append(str(request.model))
     for name in paths:
         if out.resolve().is_relative_to(Path(name).expanduser().resolve()):
-            raise InvalidOptionError(
-                f"saving the model as {out} would change the job's input {name!r}", remedy="choose another --out"
-            )
+            raise InvalidOptionError(f"saving the model as {out} would change the job's input {name!r}", remedy=remedy)
 
 
 @contextlib.contextmanager

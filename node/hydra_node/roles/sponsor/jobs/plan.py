@@ -94,7 +94,6 @@ def plan(
         UnsupportedModelError: The model cannot be loaded, or would not train as it does in PyTorch.
         InsufficientMemoryError: The model does not fit on this machine.
     """
-    from hydra_node.models import compiler, custom  # a repeated or mistaken request should not wait for torch
 
     def note(text: str) -> None:
         report(Planning(text))
@@ -109,8 +108,12 @@ def plan(
         if inputs.holdout:
             sources = inputs.sources.values()
             evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
+        from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
+
         draft = compiler.draft_model(ipfs, str(request.model), dataset, options, note)
     else:
+        from hydra_node.models import compiler, custom
+
         assert request.loss is not None
         data = cast("custom.Data", request.data)
         draft = custom.draft(
