@@ -124,7 +124,7 @@ def test_a_lost_test_set_costs_neither_the_job_nor_its_export(folder: Path, caps
     assert "job 1 was not evaluated" in capsys.readouterr().out
     moved.rename(folder / LOANS / "test.csv")
     job.wait()
-    assert f"worst subgroup: {WEAKEST}" in capsys.readouterr().out
+    assert f"worst subgroup with 10+ rows: {WEAKEST}" in capsys.readouterr().out
 
 
 @pytest.mark.slow

@@ -85,7 +85,7 @@ def _findings(outcome: Outcome) -> list[str]:
     for kind in _LISTED:
         large = [each for each in outcome.slices if each.kind is kind and each.rows >= MIN_ROWS]
         if large:
-            lines.append(f"worst {kind}: {large[0].name}: {_with_rows(outcome.metric, large[0])}")
+            lines.append(f"worst {kind} with {MIN_ROWS}+ rows: {large[0].name}: {_with_rows(outcome.metric, large[0])}")
     change = outcome.overall.change
     if change:
         difference = _difference(outcome.metric, change)
