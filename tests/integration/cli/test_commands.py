@@ -208,7 +208,7 @@ def test_a_private_key_is_imported_from_a_file_and_never_shown(hydra: Command, t
 
 
 def test_help_is_not_truncated_on_narrow_terminal(home: Path) -> None:
-    shown = run_in(home, "campaign", "create", "--help", columns=80).stdout
+    shown = run_in(home, "campaign", "create", "--help-all", columns=80).stdout
     assert {"--commit-seconds", "--validator-fee", "--password-file"} <= set(shown.split())
 
 
