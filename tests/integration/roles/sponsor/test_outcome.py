@@ -97,7 +97,7 @@ def test_rows_that_would_be_trained_on_are_noticed(ipfs):
     unseen = animals("cat", offset=0.01)
     [warning] = check(ipfs, "data", write("held.json", unseen + animals("dog")[:3]))
     assert "3 of the 23 test rows also occur" in warning
-    with pytest.raises(HydraError, match="becomes public"):
+    with pytest.raises(HydraError, match="is part of the training data"):
         check(ipfs, "data", write("data/held.json", unseen))
 
     write("splits/train.json", animals("cat", "dog"))

@@ -74,8 +74,7 @@ def check(
     is_inside = any(_contains(each, holdout.source) for each in sources)
     if is_inside and overlap > len(rows.places) / 2:  # a folder's test split is inside it too, but is not trained on
         raise InvalidOptionError(
-            f"the test set ({holdout.source}) is part of the training data, which becomes public in a paid job",
-            remedy="move it out of --data",
+            f"the test set ({holdout.source}) is part of the training data", remedy="move it out of --data"
         )
     note(f"{len(rows.places):,} row(s) in {groups or 1:,} group(s), which stay on this machine")
     for warning in rows.warnings(overlap):
