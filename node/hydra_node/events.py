@@ -232,6 +232,7 @@ class Plan(Event, frozen=True, kw_only=True):
         first_gradient: The digest of the first gradient, which is the same on every machine.
         gradient_check: The result of the comparison with PyTorch, with the `distance` between the gradients.
         samples_per_s: The speed of one core of this machine, on which the times rest.
+        preview: The validation scores of the model at the `start` and of a scikit-learn `baseline`, if measured.
         rate_wei: The pay for each certified sample.
         cost_wei: What the sponsor spends if the job completes, with all fees.
         stake_wei: What each trainer must stake.
@@ -247,6 +248,7 @@ class Plan(Event, frozen=True, kw_only=True):
     validation_samples: int
     micro_batch: int
     samples_per_s: float
+    preview: dict[str, Any] | None = None
     rate_wei: int | None = None
     cost_wei: int | None = None
     stake_wei: int | None = None

@@ -14,6 +14,7 @@ from hydra_node.system.schema import Document, Printable
 MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
+MAX_SEATS = 64
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -95,6 +96,7 @@ class EngineSpec(Document, frozen=True, kw_only=True):
         seed: Seed for shuffling, dropout and the validation split.
         local: DiLoCo settings, or None to all-reduce every gradient.
         min_trainers: Trainers required to start; more can join later.
+        seats: The most trainers that work on the job at one time. At least `min_trainers`.
         min_link_speed: Slowest supported uplink in bytes per second, shared by the all-reduce and all validators.
             Default time limits follow from it.
         shares: Policy that sizes the local batches.
@@ -118,7 +120,8 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     steps: Annotated[int, Meta(ge=1, le=100_000_000)]
     seed: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     local: LocalSteps | None = None
-    min_trainers: Annotated[int, Meta(ge=1, le=64)] = 2
+    min_trainers: Annotated[int, Meta(ge=1, le=MAX_SEATS)] = 2
+    seats: Annotated[int, Meta(ge=1, le=MAX_SEATS)] = MAX_SEATS
     min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
@@ -126,6 +129,10 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
     clip: Annotated[float, Meta(ge=0.0, le=1e6)] = CLIP_SLACK
     browsers: bool = False
+
+    def _validate(self) -> None:
+        if self.seats < self.min_trainers:
+            raise ValueError(f"seats is {self.seats}, but the job needs {self.min_trainers} trainers to start")
 
     @property
     def inner_steps(self) -> int:

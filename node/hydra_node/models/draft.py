@@ -20,6 +20,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.preview import Preview
 from hydra_node.models.recipe import Recipe
 
 IGNORE_INDEX = -100
@@ -43,6 +44,7 @@ class Draft:
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
         max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
+        preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
     """
 
     module: nn.Module
@@ -56,6 +58,7 @@ class Draft:
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
+    preview: Preview | None = None
 
 
 def store_samples(

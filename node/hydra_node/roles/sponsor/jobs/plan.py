@@ -17,6 +17,7 @@ from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.preview import Preview
 from hydra_node.roles.sponsor.jobs import evaluation, training_data
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.links import LinkKind, Links
@@ -49,6 +50,7 @@ class JobPlan(NamedTuple):
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
+        preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
     """
 
     spec: TrainingSpec
@@ -65,6 +67,7 @@ class JobPlan(NamedTuple):
     input_bytes: int
     working_bytes: int
     has_rounded_weights: bool
+    preview: Preview | None
 
 
 @collecting_rarely()
@@ -136,6 +139,7 @@ def plan(
         report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
         program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
         program_cid = ipfs.add(folder)
+        preview = draft.preview
         del draft  # its weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -182,6 +186,7 @@ def plan(
             input_bytes=input_bytes(ipfs, spec),
             working_bytes=profiler.working_bytes(model.program),
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
+            preview=preview,
         )
 
 

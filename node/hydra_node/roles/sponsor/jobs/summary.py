@@ -80,6 +80,7 @@ def _show(plan: JobPlan, lines: dict[str, str], report: Listener, **figures: Any
         validation_samples=plan.validation,
         micro_batch=plan.micro_batch,
         samples_per_s=plan.samples_per_s,
+        preview=plan.preview._asdict() if plan.preview else None,
         **figures,
     )
     report(event)
@@ -107,6 +108,7 @@ def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; {publicity}",
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
+        "baseline": plan.preview.describe() if plan.preview else "",
         "gradient": f"the first one has the digest {spec.first_gradient[:16]} on every machine",
         "rounding": f"moves the gradient {check.distance:.2%} from PyTorch's in float32 "
         f"({check.samples} samples in {check.micro_batches} micro-batches)",
