@@ -414,9 +414,9 @@ def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tm
     )
     assert created.returncode == 0, created.stderr
     events = [json.loads(line) for line in created.stdout.splitlines()]
-    assert [event["event"] for event in events] == ["campaign_created", "in_background"]
+    assert [event["event"] for event in events] == ["unserved", "campaign_created", "in_background"]
     assert hydra("volunteer", "stop").returncode == 0
-    number = str(events[0]["campaign"])
+    number = str(events[1]["campaign"])
     fields = last_line(hydra("job", "show", number, "--json").stdout)
     assert fields["deposited_wei"] == 50 * 10**18 and fields["state"] == "forming"
     assert "unavailable" in fields["policy"]
