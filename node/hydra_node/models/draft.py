@@ -1,6 +1,6 @@
 """What every kind of model is reduced to before it is traced: a module, a loss for each sample, and stored samples.
 
-The sponsor tokenizes texts and resizes images once. Trainers and validators read the resulting numbers, so their
+The sponsor tokenizes texts and decodes images once. Trainers and validators read the resulting numbers, so their
 gradients do not depend on the versions of tokenizers and image codecs, and invalid rows are found before the escrow.
 """
 
