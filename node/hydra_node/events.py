@@ -75,6 +75,7 @@ class Topic(StrEnum):
     NOTHING_TO_CLAIM = auto()
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
     # A sponsor
+    COLUMN_PUBLISHED = auto()
     INVITED_LATE = auto()
     ITEMS_LEFT_OUT = auto()
     KEEP_RUNNING = auto()

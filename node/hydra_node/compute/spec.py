@@ -15,6 +15,9 @@ MAX_SPEC_BYTES = 64 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEATS = 64
+MAX_BALANCED_COLUMNS = 8
+MAX_DRAWS = 100
+"""The most times that a sample occurs in one pass over the training split. See `EngineSpec.repeats`."""
 
 _Line = Annotated[Printable, Meta(max_length=256)]
 Fraction = Annotated[float, Meta(ge=0.0, lt=1.0)]
@@ -67,7 +70,8 @@ class Provenance(Document, frozen=True, kw_only=True):
 
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
     hub or folder name. `software` lists the
-    sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`.
+    sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`. `balanced_by` names the
+    columns whose groups the spec's `repeats` balance.
     """
 
     title: Annotated[Printable, Meta(max_length=MAX_TITLE_LENGTH)] = ""
@@ -77,6 +81,7 @@ class Provenance(Document, frozen=True, kw_only=True):
     model_license: _Line = ""
     dataset: _Line = ""
     software: _Line = ""
+    balanced_by: Annotated[tuple[_Line, ...], Meta(max_length=MAX_BALANCED_COLUMNS)] = ()
 
 
 class EngineSpec(Document, frozen=True, kw_only=True):
@@ -101,6 +106,7 @@ class EngineSpec(Document, frozen=True, kw_only=True):
             Default time limits follow from it.
         shares: Policy that sizes the local batches.
         validation_split: Fraction of the dataset that is used for evaluation and never trained on.
+        repeats: For each number `n`, the first `n` samples of the training split occur in it once more.
         codec: Quantization of vectors on the wire and on disk; "int8" and "int4" need 1/4 and 1/8 of the bytes.
         max_grad_norm: Limit on the L2 norm of each step's aggregated gradient; 0 disables it. Validators apply it too,
             so it bounds what one false step can do even if all trainers collude. With DiLoCo it limits each inner
@@ -125,6 +131,7 @@ class EngineSpec(Document, frozen=True, kw_only=True):
     min_link_speed: Annotated[int, Meta(ge=10_000, le=10**11)] = HOME_LINK_SPEED
     shares: Literal["equal", "waterfill", "rl"] = "rl"
     validation_split: Fraction = 0.0
+    repeats: Annotated[tuple[Annotated[int, Meta(ge=1, le=2**32)], ...], Meta(max_length=MAX_DRAWS - 1)] = ()
     codec: CodecName = "fp32"
     max_grad_norm: Annotated[float, Meta(ge=0.0, le=1e6)] = 0.0
     clip: Annotated[float, Meta(ge=0.0, le=1e6)] = CLIP_SLACK

@@ -215,6 +215,7 @@ def describe_outcome(outcome: Outcome | None) -> dict[str, Any] | None:
         return None
     fields = msgspec.structs.asdict(outcome) | {
         "sections": [section._asdict() for section in wording.sections(outcome)],
+        "job_options": wording.job_options(outcome),
         "campaign_options": wording.campaign_options(outcome),
         "min_rows": MIN_ROWS,
         "verdicts": dict(Counter(str(each.change.verdict) for each in outcome.slices if each.change)),

@@ -14,28 +14,35 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.identity import row_key
-from hydra_node.datasets.readers import Report
+from hydra_node.datasets.readers import Report, values
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 
 @dataclass(frozen=True)
 class _Part:
-    """A source, with its own description of each of the combined `columns`."""
+    """A source, with its own description of each of the `columns` that training uses, and of those `kept` too."""
 
     name: str
     data: sharded.DatasetReader
     columns: Sequence[Column]
+    kept: Sequence[Column]
 
     def rows(self, combined: Sequence[Column]) -> Iterator[Row]:
         """Yield the rows under the names and class numbers of the `combined` columns."""
         matches = [(own, new, _renumbering(own, new)) for own, new in zip(self.columns, combined, strict=True)]
         for row in self.data:
-            yield {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
+            used = {new.name: _renumbered(own, numbers, row[own.name]) for own, new, numbers in matches}
+            yield used | {column.name: values.name_of(column, row[column.name]) for column in self.kept}
 
 
 def combine(
-    ipfs: IpfsClient, sources: Mapping[str, sharded.DatasetReader], report: Report, *, standardize: bool = True
+    ipfs: IpfsClient,
+    sources: Mapping[str, sharded.DatasetReader],
+    report: Report,
+    *,
+    standardize: bool = True,
+    keep: Sequence[str] = (),
 ) -> Cid:
     """Store the rows of all sources as a pinned dataset, with the columns that the first one trains on.
 
@@ -46,22 +53,35 @@ def combine(
         sources: The datasets, by the names under which the user knows them.
         report: Receives what each source adds.
         standardize: Whether to measure the mean and scale of numbers again, instead of keeping the first source's.
+        keep: Further columns to store, as texts. They have gaps for the rows of a source that lacks them.
 
     Raises:
         InvalidDataError: A source lacks a column, or has another kind of value in it.
     """
     wanted = next(iter(sources.values())).used_columns()
-    parts = [_Part(name, data, _match(name, data.used_columns(), wanted, report)) for name, data in sources.items()]
+    further = set(keep).difference(column.name for column in wanted)
+    parts = []
+    for name, data in sources.items():
+        matched = _match(name, data.used_columns(), wanted, report)
+        unmatched = further.difference(column.name for column in matched)
+        kept = [column for column in data.columns if column.name in unmatched and column.kind in values.SINGLE_KINDS]
+        parts.append(_Part(name, data, matched, kept))
+    gaps = {column.name: None for part in parts for column in part.kept}
     columns = [_merge(versions) for versions in zip(*(part.columns for part in parts), strict=True)]
+    # Of a row that a file shares with a campaign's reference, only the file's copy has the kept columns.
+    parts.sort(key=lambda part: -len(part.kept))
     selections = list(_select_new_rows(parts, columns))
     for part, is_new in zip(parts, selections, strict=True):
         report(_describe(part, sum(is_new), wanted))
+        if absent := sorted(gaps.keys() - {column.name for column in part.kept}):
+            report(f"{part.name}: its rows have no value for {abbreviate(absent)}")
 
     def rows() -> Iterator[Row]:
         for part, is_new in zip(parts, selections, strict=True):
-            yield from compress(part.rows(columns), is_new)
+            yield from (gaps | row for row in compress(part.rows(columns), is_new))
 
     stored = _standardized(columns, rows()) if standardize else columns
+    stored = [*stored, *(Column(name, "text", "unused") for name in gaps)]
     licenses = dict.fromkeys(data.license_name for data in sources.values())
     license_name = " AND ".join(f"({each})" if " OR " in each else each for each in licenses)
     return sharded.write(ipfs, stored, rows(), license_name=license_name)

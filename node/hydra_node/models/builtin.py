@@ -21,6 +21,7 @@ from hydra_node.datasets.readers import frames
 from hydra_node.datasets.readers.values import converter
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
 from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, schedule, validation_size
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
@@ -91,13 +92,14 @@ def draft(
                 remedy="use a pretrained text model, or leave the column out with --drop",
             )
     names = class_names(data.columns)
+    group_of = find_groups(data, options.balance_by)
     with seeded(options.seed):
         module = build(network, shape, len(names))
 
     columns = [Column("input", "array", shape=shape, dtype="float32"), Column("label", "category", "label", names)]
     defaults = mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
     wanted = partial(validation_size, options, defaults)
-    with split_rows(_encode_rows(data, shape), wanted, options, note) as split:
+    with split_rows(_encode_rows(data, shape, group_of), wanted, options, note) as split:
         dataset = sharded.write(ipfs, columns, split.samples, license_name=data.license_name)
     return Draft(
         module=module,
@@ -107,13 +109,13 @@ def draft(
             Feed(name="input", dtype="float32", shape=shape),
             Feed(name="label", dtype="int32", minimum=0, maximum=len(names) - 1),
         ],
-        schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module)),
+        schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module), repeats=split.repeats),
         provenance={"description": network.value, "dataset": str(data.cid)},
         recipe=NetworkRecipe(network, data.used_columns()),
     )
 
 
-def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...]) -> Iterator[EncodedRow]:
+def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...], group_of: GroupOf) -> Iterator[EncodedRow]:
     columns = data.used_columns()
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):
@@ -125,7 +127,7 @@ def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...]) -> Iterato
                 raise InvalidRequestError(
                     f"row {index + 1:,}: a feature is NaN or infinite", remedy="correct or remove the row"
                 )
-            yield EncodedRow([{"input": values, "label": int(label)}], [fingerprint(values)])
+            yield EncodedRow([{"input": values, "label": int(label)}], [fingerprint(values)], group_of(index))
 
 
 def load_exported(path: str | Path) -> nn.Module:

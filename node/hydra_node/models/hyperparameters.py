@@ -1,7 +1,7 @@
 """The batch size, number of steps and learning rate of a job whose sponsor leaves them open."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -79,13 +79,21 @@ def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> 
 
 def rows_needed(options: TrainingOptions, defaults: Defaults, rows: int) -> int:
     """Return how many of `rows` training rows a job reads; fewer than all if it is shorter than one epoch."""
+    if options.balance_by:
+        return rows  # a random part would lack most rows of the small groups
     if options.steps:
         return min(rows, options.steps * (options.batch or _default_batch(options, defaults)))
     return min(rows, math.ceil(rows * (options.epochs or 1)))
 
 
 def schedule(
-    options: TrainingOptions, defaults: Defaults, samples: int, validation: int, parameters: int
+    options: TrainingOptions,
+    defaults: Defaults,
+    samples: int,
+    validation: int,
+    parameters: int,
+    *,
+    repeats: Sequence[int] = (),
 ) -> dict[str, Any]:
     """Return the fields of an `EngineSpec` that schedule a job.
 
@@ -95,12 +103,15 @@ def schedule(
         samples: Size of the job's dataset.
         validation: How many of them are held out.
         parameters: Number of trainable parameters.
+        repeats: The spec field of that name, which balances groups.
     """
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
     # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
     epochs = options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
     total = train * epochs
+    if not options.epochs:
+        total = max(total, train + sum(repeats))  # or the repeats would crowd out rows of the largest group
     if not options.batch and not options.steps:
         batch = max(batch, _batch_for_trainers(options.min_trainers, defaults, total))
         if options.browsers:
@@ -123,6 +134,7 @@ def schedule(
         "steps": steps,
         # The half keeps `int(samples * validation_split)` from rounding down to one less.
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
+        "repeats": tuple(repeats),
         "min_trainers": options.min_trainers,
         "seed": options.seed,
         "browsers": options.browsers,

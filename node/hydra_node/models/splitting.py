@@ -2,6 +2,7 @@
 
 A spec holds out the samples at certain positions, which follow from its seed. The sponsor groups the rows that share an
 input, and moves whole groups to those positions, so trainers and validators need to know nothing about groups.
+In the same way, it moves the samples that `--balance-by` repeats to the start of the training split.
 """
 
 import hashlib
@@ -19,6 +20,7 @@ from numpy.typing import ArrayLike, NDArray
 from hydra_node.compute.data.sampler import Indices
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets.columns import Row
+from hydra_node.models import balancing
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.system.terminal import pluralize
 
@@ -30,18 +32,21 @@ class EncodedRow(NamedTuple):
         samples: What the job stores.
         inputs: The `fingerprint` of the row's input, without its label. Further ones stand for inputs that the row
             answers along the way, such as the earlier prompts of a conversation.
+        balanced_group: The name of the row's group under `--balance-by`.
     """
 
     samples: Sequence[Row]
     inputs: Sequence[int]
+    balanced_group: str = ""
 
 
 class Split(NamedTuple):
-    """A job's `size` samples in the order in which to store them, and how many its spec must hold out."""
+    """A job's `size` samples in the order in which to store them, how many its spec holds out, and its `repeats`."""
 
     samples: Iterator[Row]
     size: int
     held_out: int
+    repeats: tuple[int, ...]
 
 
 def fingerprint(*parts: ArrayLike) -> int:
@@ -88,7 +93,12 @@ def split_rows(
                 f"holding out {pluralize(held_out, 'sample')} instead of {wanted(size):,}, "
                 "because samples with the same input or from the same row stay together"
             )
-        yield Split(map(spool.read, _arrange(is_held_out, positions[:held_out])), size, held_out)
+        order = _arrange(is_held_out, positions[:held_out])
+        repeats: tuple[int, ...] = ()
+        if options.balance_by:
+            training = positions[held_out:] if held_out else np.arange(size)  # as in `SampleSource.split`
+            order[training], repeats = _balance(spool, order[training], options.seed, note)
+        yield Split(map(spool.read, order), size, held_out, repeats)
 
 
 class _Spool:
@@ -98,6 +108,8 @@ class _Spool:
         self._file = file
         self._offsets = array("q", [0])
         self.sample_counts = array("q")
+        self.balanced_groups = array("q")
+        self.balanced_group_numbers: dict[str, int] = {}
         self._inputs = array("q")
         self._further_inputs = array("q")  # pairs of a row's input and one that it answers too
 
@@ -107,6 +119,8 @@ class _Spool:
         for other in further:
             self._further_inputs.extend((own, other))
         self.sample_counts.append(len(row.samples))
+        numbers = self.balanced_group_numbers
+        self.balanced_groups.append(numbers.setdefault(row.balanced_group, len(numbers)))
         for sample in row.samples:
             self._file.write(msgspec.msgpack.encode(sample, enc_hook=_encode_array))
             self._offsets.append(self._file.tell())
@@ -136,6 +150,17 @@ class _Spool:
         for own, other in np.searchsorted(inputs, pairs):
             parents[root(own)] = root(other)
         return np.fromiter(map(root, groups), np.int64)
+
+
+def _balance(spool: _Spool, training: Indices, seed: int, note: Note) -> tuple[Indices, tuple[int, ...]]:
+    """Return the `training` samples with the most often drawn first, and the spec's `repeats` for that order."""
+    rows = np.repeat(np.arange(len(spool.sample_counts)), spool.sample_counts)[training]
+    groups = np.asarray(spool.balanced_groups)[rows]
+    draws = balancing.count_draws(groups, rows, seed)
+    for line in balancing.describe_groups(list(spool.balanced_group_numbers), groups, draws):
+        note(line)
+    repeats = tuple(int((draws > times).sum()) for times in range(1, draws.max()))
+    return training[np.argsort(-draws, kind="stable")], repeats
 
 
 def _encode_array(values: ArrayLike) -> msgspec.msgpack.Ext:

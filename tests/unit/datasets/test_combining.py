@@ -126,3 +126,11 @@ def test_sealed_data_is_not_published_along_the_way(ipfs):
         combined(ipfs, sealed, "second.csv")
     with pytest.raises(HydraError, match="dataset open"):
         importing.create(ipfs, sealed, ReadOptions(), license_name="", report=print)
+
+
+def test_a_kept_column_survives_in_rows_that_a_campaign_has_too(ipfs, capsys):
+    data = combined(ipfs, "second.csv", campaign_of(ipfs, "first.csv", label="pet"), keep=("note", "color"))
+    assert [row["note"] for row in data] == ["x", "x", "x", None, None]
+    assert spelled(data, "color") == ["blue", "red", "tan", "red", "tan"]
+    assert "note" not in [column.name for column in data.used_columns()]
+    assert "its rows have no value for note" in capsys.readouterr().out

@@ -52,5 +52,7 @@ class ReadOptions(Options):
     """Leave out rows without a label, instead of refusing them."""
     keep_unused: Annotated[bool, NO_FLAG] = True
     """Also store the columns that training does not use."""
+    keep: Annotated[tuple[str, ...], NO_FLAG] = ()
+    """Columns to store in any case, if the source has them. `drop` then only hides them from the model."""
     personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"
     """What to do before publishing rows with card numbers, e-mail addresses or phone numbers."""

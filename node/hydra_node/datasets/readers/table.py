@@ -84,6 +84,7 @@ class Table:
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
         label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
+        omitted = set(self.options.drop).difference(self.options.keep)
         for row, (where, record) in enumerate(self._records("scanned")):
             for name, value in record.items():
                 if name not in self.profiles:
@@ -92,13 +93,13 @@ class Table:
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
                     self.profiles[name] = ColumnProfile(MAX_CLASSES) if name.lower() in label_names else ColumnProfile()
-                if name not in self.options.drop:
+                if name not in omitted:
                     self._observe(row, where, name, value)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
         if not self._left_out:
             column_roles.require_columns(self.options.drop, self.profiles)
-        self.profiles = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
+        self.profiles = {name: each for name, each in self.profiles.items() if name not in omitted}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
         self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
@@ -133,17 +134,19 @@ class Table:
 
     def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
+        readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
         try:
-            assigned = column_roles.assign(self.profiles, self.options, self._source.context.names)
+            assigned = column_roles.assign(readable, self.options, self._source.context.names)
             column_roles.reject_unused_options(self.options, assigned)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
-        self.screen(list(self.profiles if keep_unused else assigned))
+        kept = [name for name in self.profiles if keep_unused or name in self.options.keep]
+        self.screen(dict.fromkeys([*kept, *assigned]))
         tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
         for name, profile in self.profiles.items():
             if tabular and name not in assigned and profile.kind == "text":
                 self.report(f"  {name!r}: neither plain numbers nor a few categories; convert it to use it as an input")
-            if keep_unused:
+            if keep_unused or name in self.options.keep:
                 assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
             elif name not in assigned:
                 self.report(f"  {name!r}: not used for training, left out")
@@ -172,6 +175,9 @@ class Table:
             if name != column.name:
                 self.report(f"using column {name!r} as {column.name!r}")
             matched[name] = column
+        taken = {*matched, *(column.name for column in wanted)}
+        kept = [name for name in self.options.keep if name in self.profiles and name not in taken]
+        matched |= {name: Column(name, "text", "unused") for name in kept}
         self.screen(matched)  # first, or the categories of skipped rows would be published
         return {name: self._extended(name, column) for name, column in matched.items()}
 
@@ -403,6 +409,8 @@ class Table:
     def _describe(self, column: Column) -> str:
         profile = self.profiles[column.name]
         counts = profile.counts
+        if column.role == "unused" and column.name in self.options.keep:
+            return f"  {column.name!r}: not read by the model, but stored with the dataset"
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]

@@ -123,6 +123,8 @@ def _parsed(value: Any) -> Any:
         raise ValueError(f"{value[:60]!r} is not valid JSON") from error
 
 
+SINGLE_KINDS = ("category", "number", "text")
+"""The kinds of columns whose cells hold one name or number."""
 NULLS = frozenset({"NaN", "nan", "NAN", "NULL", "Null", "null", "<NA>", "#N/A", "\\N"})
 """What programs write for a missing value. It is a class only if the source declares it as one."""
 MISSING = NULLS | {"", "NA", "N/A", "n/a", "NaT", "None", "?"}
@@ -215,6 +217,13 @@ def _to_date(order: DateOrder, value: Any) -> float | None:
 def to_name(value: Any) -> str:
     """Return any value's canonical spelling as a category."""
     return parse(to_text(value))[0]
+
+
+def name_of(column: Column, cell: Any) -> str:
+    """Return the canonical spelling of a stored cell of one of the SINGLE_KINDS, or "" if it is missing."""
+    if cell is not None and column.kind == "category":
+        return str(column.names[cell])
+    return to_name(cell)
 
 
 def _to_category(indices: dict[str, int], value: Any) -> int | None:

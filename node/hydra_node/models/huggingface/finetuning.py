@@ -17,6 +17,7 @@ from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
+from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.huggingface import base_model, tasks
 from hydra_node.models.huggingface.tasks.base import Preprocessor
@@ -53,6 +54,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         InvalidRequestError: The data does not suit the task, or a row is invalid.
         UnsupportedModelError: The model cannot be loaded or does not support the task.
     """
+    group_of = find_groups(data, options.balance_by)
     folder, origin = base_model.locate(source, note, allow_untrained=True)
     from_scratch = base_model.is_untrained(folder)
     task = options.task or _infer_task(data.columns, base_model.read_config(folder))
@@ -81,7 +83,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
             return validation_size(options, defaults, samples)
         return min(math.ceil(held_out_rows * samples / rows), samples - 1)
 
-    with split_rows(_encode_rows(preprocessor, data, rows), wanted, options, note) as split:
+    with split_rows(_encode_rows(preprocessor, data, rows, group_of), wanted, options, note) as split:
         dataset, lengths = store_samples(ipfs, feeds, split.samples, data.license_name)
     if rows < len(data) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
@@ -111,7 +113,9 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
         dataset=dataset,
         feeds=feeds,
-        schedule=schedule(options, defaults, split.size, split.held_out, count_trainable(module)),
+        schedule=schedule(
+            options, defaults, split.size, split.held_out, count_trainable(module), repeats=split.repeats
+        ),
         provenance={**origin, "description": description, "dataset": str(data.cid)},
         recipe=recipe,
         lengths=lengths,
@@ -171,7 +175,9 @@ def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
-def _encode_rows(preprocessor: Preprocessor, data: sharded.DatasetReader, count: int) -> Iterator[EncodedRow]:
+def _encode_rows(
+    preprocessor: Preprocessor, data: sharded.DatasetReader, count: int, group_of: GroupOf
+) -> Iterator[EncodedRow]:
     """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
     is_empty = True
     for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
@@ -186,7 +192,7 @@ def _encode_rows(preprocessor: Preprocessor, data: sharded.DatasetReader, count:
         if samples:
             is_empty = False
             numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
-            yield EncodedRow(numbered, preprocessor.fingerprints(samples))
+            yield EncodedRow(numbered, preprocessor.fingerprints(samples), group_of(index))
     for change, rows in preprocessor.changes.items():
         preprocessor.note(f"{pluralize(rows, 'row')} {change}")
     if is_empty:

@@ -186,6 +186,7 @@ def render_card(
         "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
         "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
         + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
+        "Training samples balanced by": ", ".join(origin.balanced_by),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Program CID (graphs and initial weights)": spec.program,
         "Arithmetic": f"exact, version {spec.arithmetic}",

@@ -41,7 +41,7 @@ class JobPlan(NamedTuple):
         links: The trainers' network, for which the job was planned.
         trainers: The addresses of the only trainers that may join. Empty for an open job.
         check: The result of comparing the program's gradient with PyTorch's.
-        train: Number of training samples.
+        train: Number of training samples, without their repeats.
         validation: Number of validation samples.
         micro_batch: The most samples that a trainer computes at once.
         examples: A few training samples.
@@ -114,6 +114,8 @@ def plan(
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
         draft = compiler.draft_model(ipfs, str(request.model), dataset, options, note)
+        if publishes:
+            training_data.warn_of_unread_columns(ipfs, dataset, options.balance_by, report)
     else:
         from hydra_node.models import compiler, custom
 
@@ -130,7 +132,7 @@ def plan(
             note=note,
         )
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
-    provenance = {**draft.provenance, "title": request.title, "software": software}
+    provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
     local_steps = request.local_steps or (1 if options.browsers else None)
     links = Links(request.links or default_links, local_steps, draft.max_lr, is_closed=bool(inputs.trainers))
 
@@ -177,7 +179,7 @@ def plan(
             links=links.kind,
             trainers=inputs.trainers,
             check=check,
-            train=len(train),
+            train=len(samples) - len(validation),
             validation=len(validation),
             micro_batch=program.manifest.micro_batch,
             examples=train.draw_first(spec, 32),

@@ -127,5 +127,7 @@ class JobRequest(Options):
             raise InvalidOptionError(
                 "only your own code can run your module on a test set", remedy="remove --test, and use Job.load_into"
             )
-        self.training.reject_changed("your own module", "task", "lora", "head_only", "max_length", "image_size")
+        self.training.reject_changed(
+            "your own module", "task", "lora", "head_only", "max_length", "image_size", "balance_by"
+        )
         self.columns.reject_changed("your own module")

@@ -97,6 +97,21 @@ def _show(plan: JobPlan, lines: dict[str, str], report: Listener, **figures: Any
     return event
 
 
+def _describe_balance(plan: JobPlan) -> str:
+    spec = plan.spec
+    if not spec.provenance.balanced_by:
+        return ""
+    columns = " and ".join(spec.provenance.balanced_by)
+    if not spec.repeats:
+        return f"by {columns}, which changes nothing for this data"
+    draws = len(spec.repeats) + 1
+    text = f"by {columns}: samples of small groups are drawn up to {draws} times as often; validation is not balanced"
+    full_pass = plan.train + sum(spec.repeats)
+    if spec.steps * spec.global_batch < full_pass:
+        text += f"; to reach every sample, the job would need --epochs {math.ceil(full_pass / plan.train)}"
+    return text
+
+
 def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
     """Return the lines that hold wherever a job runs, by their labels."""
     spec = plan.spec
@@ -106,6 +121,7 @@ def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
         "title": job_title(spec),
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; {publicity}",
+        "balance": _describe_balance(plan),
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",
         "baseline": plan.preview.describe() if plan.preview else "",

@@ -1,13 +1,14 @@
 """Turn the sources that a job names into its one dataset."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from hydra_node.datasets import combining, importing, sharded
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 
@@ -40,7 +41,18 @@ def gather(
     if len(parts) == 1:
         [only] = parts.values()
         return only.cid
-    return combining.combine(ipfs, parts, report, standardize=options.scale is None)
+    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep)
+
+
+def warn_of_unread_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:
+    """Warn that a paid job publishes the columns by which it balances, even if the model does not read them."""
+    unused = with_role(sharded.open_dataset(ipfs, dataset).declared_columns, "unused")
+    for name in (column.name for column in unused if column.name in balance_by):
+        text = (
+            f"warning: balancing by {name!r} makes every row's value in that column public, although the model does "
+            "not read it; to keep it private, balance without it, or train with --local"
+        )
+        report(Notice(text, Topic.COLUMN_PUBLISHED))
 
 
 def _without_drop(options: ReadOptions, like: tuple[Column, ...]) -> ReadOptions:

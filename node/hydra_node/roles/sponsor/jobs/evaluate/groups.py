@@ -10,16 +10,13 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 
 from hydra_node.datasets import dates
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import MAX_UNBINNED, MISSING_GROUP, Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import values
 from hydra_node.protocol.campaigns.wants import Condition
 from hydra_node.roles.sponsor.jobs.evaluate.results import SliceKind
 
-MISSING = "(missing)"
 MAX_GROUPS = 300
-MAX_UNBINNED = 10
-"""A column with more different numbers is divided at its quartiles."""
 _QUARTILES = (0.25, 0.5, 0.75)
 
 Group = tuple[Condition, ...]
@@ -40,7 +37,7 @@ class Members(NamedTuple):
 
 def by_name(column: str, cells: Sequence[str]) -> list[Group]:
     """Return the group of each row, if every name is a group of its own."""
-    groups = {name: (_condition(column, "=", name or MISSING),) for name in set(cells)}
+    groups = {name: (_condition(column, "=", name or MISSING_GROUP),) for name in set(cells)}
     return [groups[name] for name in cells]
 
 

@@ -36,6 +36,7 @@ class _Run(NamedTuple):
     rows: HoldoutRows
     predictions: list[Prediction]
     warnings: list[str]
+    balanced_by: Sequence[str]
 
     def scores(self) -> statistics.Scores:
         if not self.rows.classes:
@@ -104,7 +105,7 @@ def _run(ipfs: IpfsClient, model: TrainedModel, recipe: KnownRecipe, rows: Holdo
         warnings = rows.warnings(rows.count_in(sharded.open_dataset(ipfs, Cid.parse(model.spec.provenance.dataset))))
     except HydraError as error:  # validators keep only the preprocessed samples
         warnings = [*rows.warnings(0), f"it is unknown whether the test rows were trained on: {error.what}"]
-    return _Run(model.job_id, metric_of(recipe), rows, predictions, warnings)
+    return _Run(model.job_id, metric_of(recipe), rows, predictions, warnings, model.spec.provenance.balanced_by)
 
 
 def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | None) -> Outcome:
@@ -116,6 +117,11 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
     if skipped:
         warnings.append(f"left out {skipped:,} test row(s) that are empty, or whose prompt is too long")
 
+    conditions = {part.name: part.conditions for part in parts}
+    balance_by = []
+    if large and run.metric.sign * (overall.score.value - large[0].score.value) > 0:
+        balance_by = wanted.suggest_balance(conditions[large[0].name], run.balanced_by)
+
     confusion = None
     weak = []
     if run.rows.classes:
@@ -123,7 +129,6 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
         confusion = statistics.confusion(
             [run.rows.classes[row] for row in used], [str(run.predictions[row]) for row in used]
         )
-        conditions = {part.name: part.conditions for part in parts}
         weak = [(conditions[each.name], each.score) for each in large if each.score.value < 1]
     unchecked = [
         str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, run.rows.trained)
@@ -137,6 +142,7 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
         slices=slices,
         worst=large[0] if large else None,
         confusion=confusion,
+        balance_by=balance_by,
         wants=wanted.suggest(weak, overall.score.value, run.rows.trained),
         uncheckable=unchecked,
         warnings=warnings,

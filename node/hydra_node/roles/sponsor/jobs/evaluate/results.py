@@ -85,6 +85,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
             of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.
         worst: The weakest slice that has at least 10 rows.
         confusion: For a classifier, which classes it mistakes for which.
+        balance_by: Values for `TrainingOptions.balance_by` that would let the weakest slice count as much as the
+            others. Empty if the job has used them.
         wants: Values for `CampaignRequest.wants` that ask for what the model is weakest at.
         uncheckable: Conditions of the weakest slice that only a campaign's instructions can ask for, such as a dialect.
         warnings: What limits these results, such as test rows that were also trained on.
@@ -98,6 +100,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     slices: list[Slice]
     worst: Slice | None = None
     confusion: Confusion | None = None
+    balance_by: list[str] = []
     wants: list[str] = []
     uncheckable: list[str] = []
     warnings: list[str] = []

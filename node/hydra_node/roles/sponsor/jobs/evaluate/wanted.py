@@ -1,13 +1,14 @@
-"""Turn a model's weakest slices into the `--want` of the next campaign."""
+"""Turn a model's weakest slices into the `--balance-by` of the next job and the `--want` of the next campaign."""
 
 import csv
 import io
 import re
 from collections.abc import Iterable, Sequence
 
-from hydra_node.datasets.columns import Column
+from hydra_node.compute.spec import MAX_BALANCED_COLUMNS
+from hydra_node.datasets.columns import MISSING_GROUP, Column
 from hydra_node.protocol.campaigns.wants import Condition
-from hydra_node.roles.sponsor.jobs.evaluate.groups import MISSING, Group
+from hydra_node.roles.sponsor.jobs.evaluate.groups import Group
 from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate
 
 _SYNTAX_IN_NAME = re.compile(r"[=<>]|!$|:\s")
@@ -37,9 +38,19 @@ def suggest(weakest_first: Iterable[tuple[Group, Estimate]], overall: float, col
     return [_spell(each) for each in chosen]
 
 
+def suggest_balance(weakest: Group, balanced_by: Sequence[str]) -> list[str]:
+    """Return the columns by which to balance for the weakest group, or none if the job was `balanced_by` them."""
+    continuous = {each.subject for each in weakest if each.comparison != "="}
+    further = [each.subject for each in weakest if each.subject not in {*continuous, *balanced_by}]
+    columns = [*balanced_by, *further]
+    if not further or len(columns) > MAX_BALANCED_COLUMNS or not all(map(str.isprintable, columns)):
+        return []
+    return columns
+
+
 def is_checkable(condition: Condition, columns: Sequence[Column]) -> bool:
     """Return whether `--want` can state a condition. Validators see only an item's class and its cells."""
-    if condition.value == MISSING or not str(condition).isprintable():
+    if condition.value == MISSING_GROUP or not str(condition).isprintable():
         return False
     if _SYNTAX_IN_NAME.search(condition.subject) or _SYNTAX_IN_VALUE.search(condition.value):
         return False

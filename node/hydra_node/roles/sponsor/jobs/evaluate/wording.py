@@ -40,6 +40,11 @@ def sections(outcome: Outcome) -> list[Section]:
     return found
 
 
+def job_options(outcome: Outcome) -> str:
+    """Return the options of `job create` that let the model's weakest group count as much as the others, or ""."""
+    return " ".join(terminal.shell_command(["--balance-by", column]) for column in outcome.balance_by)
+
+
 def campaign_options(outcome: Outcome) -> str:
     """Return the options of `campaign create` that ask for what the model is weakest at, or ""."""
     options = [["--want", want] for want in outcome.wants]
@@ -60,6 +65,8 @@ def for_terminal(outcome: Outcome) -> str:
     tables = [_cells(outcome, section) for section in sections(outcome)]
     widths = [max(map(len, column)) for column in zip(*(row for table in tables for row in table), strict=True)]
     findings = _findings(outcome)
+    if outcome.balance_by:
+        findings.append(f"if the training data has few such rows, first train again with: {job_options(outcome)}")
     options = campaign_options(outcome)
     if options:
         findings.append(f"for the next campaign: {options}")
