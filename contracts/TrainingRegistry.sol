@@ -11,21 +11,30 @@ import {Role, StakeManager} from "./StakeManager.sol";
 import {Result} from "./Voting.sol";
 
 /// @param ratePerSample Wei for a certified sample.
-/// @param stake Wei that each trainer allocates, and loses if it cheats.
+/// @param stake Wei that a seat allocates, and that its trainer loses if it cheats.
 /// @param minTrainers The minimum size of the first roster.
+/// @param seats The most trainers that work at one time.
 struct TrainingTerms {
     uint96 ratePerSample;
     uint96 stake;
     uint32 steps;
     uint16 minTrainers;
+    uint16 seats;
 }
 
 /// @param peerKey The key that the trainer had bound when it joined; zero if it has not joined.
+/// @param wasSeated Whether it has or had a seat. Until then, none of its stake is allocated.
 struct Trainer {
     bytes32 peerKey;
     uint96 allocation;
     uint40 leftAt;
     bool banned;
+    bool wasSeated;
+}
+
+/// @notice The committee's list of all trainers that have a seat from now on.
+struct Seating {
+    address[] trainers;
 }
 
 /// @notice The committee's statement that it has checked the steps from the head up to `step`.
@@ -86,7 +95,8 @@ struct Docket {
 contract TrainingRegistry is IRegistry, Controlled {
     enum Move {
         Certify,
-        Restart
+        Restart,
+        Seat
     }
 
     /// @notice A result's document names every paid trainer, and must fit into one block.
@@ -130,6 +140,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     event TrainingOpened(uint256 indexed jobId, TrainingTerms terms, address[] trainers);
     event TrainerJoined(uint256 indexed jobId, address indexed trainer, bytes32 indexed peerKey);
     event TrainerLeft(uint256 indexed jobId, address indexed trainer);
+    /// @param taken For each of the trainers, whether it has the seat. If not, it had left or lacked the stake.
+    event Seated(uint256 indexed jobId, address[] trainers, bool[] taken, bytes32 link);
     event TrainerBanned(uint256 indexed jobId, address indexed trainer, uint256 slashed);
     /// @param signers How many members signed.
     event Certified(uint256 indexed jobId, uint32 launch, Certificate certificate, uint16 signers, bytes32 link);
@@ -147,6 +159,8 @@ contract TrainingRegistry is IRegistry, Controlled {
     error AlreadyJoined(uint256 jobId, address trainer);
     /// @notice The account has not joined, has left or is banned.
     error NotTrainer(uint256 jobId, address account);
+    /// @notice The account has not joined, or has been given a seat.
+    error NotWaiting(uint256 jobId, address account);
     error NothingToRelease(uint256 jobId, address trainer);
     error NoLaunch(uint256 jobId);
     error AccusationsClosed(uint256 jobId);
@@ -197,23 +211,33 @@ contract TrainingRegistry is IRegistry, Controlled {
         emit TrainingOpened(jobId, terms_, trainers);
     }
 
-    /// @notice Join a job whose committee has formed, allocating its stake.
+    /// @notice Apply for a seat in a job whose committee has formed. This lets the committee allocate the job's stake.
+    /// @dev Each wallet gets a lot, so it must have that stake now. Moving it to another wallet means unbonding it.
     function join(uint256 jobId) external {
         if (_requireRunning(jobId).canceledAt != 0) revert NotRunning(jobId);
         if (!admits(jobId, msg.sender)) revert NotNamed(jobId, msg.sender);
         bytes32 peerKey = peerOf[msg.sender];
         if (peerKey == 0) revert NoPeerBound(msg.sender);
         if (_trainers[jobId][msg.sender].peerKey != 0) revert AlreadyJoined(jobId, msg.sender);
-        _trainerCounts[jobId] += 1;
-        Bounds.check("trainers", _trainerCounts[jobId], 1, MAX_TRAINERS);
-        _trainers[jobId][msg.sender] = Trainer(peerKey, _terms[jobId].stake, 0, false);
+        (uint96 free, uint96 needed) = (_freeStake(msg.sender), _terms[jobId].stake);
+        if (free < needed) revert StakeManager.InsufficientStake(Role.Trainer, msg.sender, free, needed);
+        _trainers[jobId][msg.sender].peerKey = peerKey;
         emit TrainerJoined(jobId, msg.sender, peerKey);
-        stakes.allocate(Role.Trainer, msg.sender, jobId, _terms[jobId].stake);
+    }
+
+    /// @notice Leave a job without ever having had a seat. The caller may join again.
+    /// @dev Unlike `leave`, this fails if a seat has just been given, whose stake would stay locked for nothing.
+    function stopWaiting(uint256 jobId) public {
+        Trainer storage entry = _trainers[jobId][msg.sender];
+        if (entry.peerKey == 0 || entry.wasSeated) revert NotWaiting(jobId, msg.sender);
+        delete _trainers[jobId][msg.sender];
+        emit TrainerLeft(jobId, msg.sender);
     }
 
     /// @notice Leave a job. Before work has begun, this releases the stake and allows joining again.
     function leave(uint256 jobId) external {
         Trainer storage entry = _trainers[jobId][msg.sender];
+        if (entry.peerKey != 0 && !entry.wasSeated) return stopWaiting(jobId);
         if (entry.allocation == 0 || entry.leftAt != 0) revert NotTrainer(jobId, msg.sender);
         entry.leftAt = uint40(block.timestamp);
         emit TrainerLeft(jobId, msg.sender);
@@ -249,13 +273,27 @@ contract TrainingRegistry is IRegistry, Controlled {
     /// @param signatures As for `certify`.
     function restart(uint256 jobId, Launch calldata launch, bytes calldata signatures) external {
         Job memory job = _requireRunning(jobId);
-        Bounds.check("roster length", launch.roster.length, 1, MAX_ROSTER);
+        Bounds.check("roster length", launch.roster.length, 1, _terms[jobId].seats);
         Bounds.check("expelled length", launch.expelled.length, 0, MAX_EXPELLED);
         (bytes32 link,) = _move(jobId, Move.Restart, keccak256(abi.encode(launch)), signatures);
         Head storage head_ = _heads[jobId];
         head_.launch += 1;
         emit Restarted(jobId, head_.launch, head_.step, launch, link);
         if (!job.hasWork) escrow.recordWork(jobId);
+    }
+
+    /// @notice Say who has a seat, and allocate the stake of those that are new. The launch and its steps continue.
+    /// A trainer that loses its seat keeps its allocation, so that its past steps can still be accused.
+    /// @param signatures As for `certify`.
+    function seat(uint256 jobId, Seating calldata seating, bytes calldata signatures) external {
+        if (_requireRunning(jobId).canceledAt != 0) revert NotRunning(jobId);
+        Bounds.check("seated trainers", seating.trainers.length, 0, _terms[jobId].seats);
+        (bytes32 link,) = _move(jobId, Move.Seat, keccak256(abi.encode(seating)), signatures);
+        bool[] memory taken = new bool[](seating.trainers.length);
+        for (uint256 i = 0; i < taken.length; ++i) {
+            taken[i] = _takeSeat(jobId, seating.trainers[i]);
+        }
+        emit Seated(jobId, seating.trainers, taken, link);
     }
 
     /// @notice Accuse a step of being false. This allocates `bondOf(jobId)` of the caller's stake in `role`.
@@ -322,6 +360,7 @@ contract TrainingRegistry is IRegistry, Controlled {
         Bounds.check("stake", terms_.stake, minTrainerStake, maxTrainerStake);
         Bounds.check("steps", terms_.steps, 1, type(uint32).max);
         Bounds.check("minTrainers", terms_.minTrainers, 1, MAX_ROSTER);
+        Bounds.check("seats", terms_.seats, terms_.minTrainers, MAX_ROSTER);
     }
 
     /// @notice Whether a job's sponsor has named this wallet as a trainer, or has named nobody.
@@ -377,10 +416,27 @@ contract TrainingRegistry is IRegistry, Controlled {
         signers = committees.requireQuorum(jobId, MessageHashUtils.toEthSignedMessageHash(link), signatures);
     }
 
+    /// @dev Never reverts, or an applicant could block every seating by withdrawing just ahead of it.
+    function _takeSeat(uint256 jobId, address account) private returns (bool) {
+        Trainer storage entry = _trainers[jobId][account];
+        if (entry.wasSeated) return entry.leftAt == 0 && !entry.banned;
+        uint96 needed = _terms[jobId].stake;
+        if (entry.peerKey == 0 || _freeStake(account) < needed || _trainerCounts[jobId] == MAX_TRAINERS) return false;
+        _trainerCounts[jobId] += 1;
+        (entry.wasSeated, entry.allocation) = (true, needed);
+        stakes.allocate(Role.Trainer, account, jobId, needed);
+        return true;
+    }
+
+    function _freeStake(address wallet) private view returns (uint96) {
+        StakeManager.Account memory account = stakes.accountOf(Role.Trainer, wallet);
+        return account.active - account.allocated;
+    }
+
     /// @dev The accuser may be the culprit, so most of the stake is burned.
     function _convict(uint256 jobId, uint32 number, address culprit) private {
         Trainer storage entry = _trainers[jobId][culprit];
-        if (entry.peerKey == 0 || entry.banned) return;
+        if (!entry.wasSeated || entry.banned) return;
         uint96 amount = entry.allocation;
         (entry.banned, entry.allocation) = (true, 0);
         emit TrainerBanned(jobId, culprit, amount);

@@ -133,7 +133,7 @@ async def served(program: Program, folder: Path, *, rate: int = RATE, stake: int
         escrow=SimpleNamespace(address="0xe5c0"),
     )
     assert isinstance(program.spec, TrainingSpec)
-    job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1))
+    job = StoredJob(JOB_ID, program.spec, TrainingTerms(rate, stake, program.spec.steps, 1, seats=64))
     with PayoutBook.opened(folder / "ledger.sqlite") as ledger:
         service = ComputeService(cast(ChainClient, client), ledger, ComputeOptions(), keep_inputs=lambda _: None)
         server = Gateway(service.routes(), behind_proxy=True)

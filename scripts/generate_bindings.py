@@ -43,7 +43,8 @@ FUNCTIONS = {
     ),
     "TrainingRegistry": (
         "accuse admits announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join "
-        "leave max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart terms trainer"
+        "leave max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart seat "
+        "stop_waiting terms trainer"
     ),
     "Voting": "vote weight_of",
 }
@@ -52,10 +53,10 @@ EVENTS = {
     "HydraToken": "Transfer",
     "JobEscrow": "Claimed Collected JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid PayoutSuspended ResultProposed RoundFailed RoundOpened RoundSettled",
-    "StakeManager": "Allocated LeaseChanged Slashed Staked WeightChanged WithdrawRequested Withdrawn",
+    "StakeManager": "Allocated LeaseChanged Released Slashed Staked WeightChanged WithdrawRequested Withdrawn",
     "SubmissionRegistry": "BondSettled CampaignOpened Committed InvitationRevoked Invited Revealed Revoked",
     "TrainingRegistry": (
-        "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted TrainerBanned "
+        "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted Seated TrainerBanned "
         "TrainerJoined TrainerLeft TrainingOpened"
     ),
     "Voting": "BallotCommitted BallotRevealed Reported VoteOpened VoteRescheduled",

@@ -156,7 +156,11 @@ RULES = {
         "if (!_accusations[jobId][number].bonded) return false;": "",
         "uint96 amount = entry.allocation;": "uint96 amount = 0;",
         "reward = amount / STAKE_DIVISOR": "reward = amount",
-        "entry.peerKey == 0 || ": "",
+        "!entry.wasSeated || ": "",
+        " || entry.wasSeated": "",
+        "free < needed": "false",
+        "entry.peerKey == 0 || _freeStake": "_freeStake",
+        "_freeStake(account) < needed || ": "",
     },
 }
 

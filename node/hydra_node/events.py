@@ -97,6 +97,9 @@ class Topic(StrEnum):
     SUBMISSION_REVEALED = "revealed"  # validators can now fetch the data
     # A trainer
     AWAITING_COMMITTEE = auto()
+    AWAITING_SEAT = auto()
+    SEATED = auto()
+    MOVED_ON = auto()
     AWAITING_SETTLEMENT = auto()
     BANNED = auto()
     BENCHMARK = auto()  # this machine's speed on a job's model

@@ -18,6 +18,7 @@ from hydra_node.p2p.identity import Identity, verify
 from hydra_node.protocol.campaigns.invitations import standings
 from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.seats import candidates, free_stake
 from hydra_node.roles.contributor.admission import find_admission
 from tests.support.events import FakeHistory
 
@@ -39,6 +40,7 @@ def client() -> Any:
     history.emit(events.DrawRequested, job_id=JOB)
     history.emit(events.Accepted, job_id=JOB, validator="eve", draw=1)
     history.emit(events.TrainerJoined, job_id=JOB, trainer="ann", peer_key=ANN.public_key)
+    history.emit(events.Seated, job_id=JOB, trainers=["ann"], taken=[True])
     terms = SimpleNamespace(max_total_items=900, max_items=90, max_submissions=9, invited_only=False, reveal_seconds=1)
     history.emit(events.JobUpdated, job_id=CAMPAIGN, job=SimpleNamespace(work_end=9))
     history.emit(events.CampaignOpened, job_id=CAMPAIGN, terms=terms)
@@ -58,6 +60,8 @@ def poll(client: Any) -> None:
     assert validator_weights(history, time=10) == {"eve": STAKE}
     assert find_admission(history, CAMPAIGN, "ann").room == 90
     assert len(history.find(events.TrainerJoined, trainer="ann")) == 1
+    candidates(history, registration.enrollment_of(client, JOB), STAKE)
+    free_stake(history, "eve")
     registration.committee_peers(client, JOB)
     rendezvous.validator_peers(client)
     head_of(history, JOB)

@@ -15,6 +15,7 @@ from hydra_node.compute.engine.program import Program, load_program
 from hydra_node.compute.exact.graph import DType, Graph, Node, Operator, View
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.registration import closing_seconds
+from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_validator.audit.judge import TrainingJudge
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.watch import Watch
@@ -45,6 +46,7 @@ async def test_checked_steps_are_paid_although_a_mole_claims_to_train(
         swarm, job_id = await ann.swarm(), job.job.job_id
         async with coalition(job, "mole") as mole:
             mole.members["mole"].steps = 3000
+            await job.until(lambda: len(occupancy_of(job.sponsor, job_id).seated) == 2, "the mole's seat")
             await ann.train(swarm, 65)
             ann.retire()
             if ending == "cancellation":

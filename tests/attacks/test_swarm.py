@@ -59,6 +59,18 @@ async def test_an_idle_majority_only_delays_an_honest_trainer(world: World, outc
     assert turns[:3] == [[job.client(name).address] for name in TRAINERS]
 
 
+async def test_a_squatter_that_holds_the_only_seat_is_replaced(world: World, outcome: Outcome) -> None:
+    """No member has a quorum alone, so they must agree on each seating."""
+    terms: dict[str, Any] = {"min_trainers": 1, "seats": 1, "steps": 4, "stall_seconds": STALL_SECONDS}
+    committee = {"val": Seat(9), "other": Seat(9)}
+    async with audited_job(world, committee, "eve", "ann", **terms) as job, coalition(job, "eve"):
+        await job.event(Restarted, number=1)
+        await job.train("ann")
+        accounts = await close_accounts(job, "eve")
+    outcome("a squatter holds the only seat and claims to be training", **accounts.row())
+    assert accounts.profit["ann"] == 48 * RATE and accounts.profit["eve"] == 0
+
+
 async def test_a_false_state_and_withheld_records_void_no_certified_work(world: World, outcome: Outcome) -> None:
     async with (
         audited_job(world, {"val": Seat()}, *TRAINERS, stall_seconds=2 * STALL_SECONDS) as job,

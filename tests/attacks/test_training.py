@@ -19,7 +19,7 @@ from examples.demo.adversaries.validator import FalseResult
 from hydra_node.allreduce.core import record
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Review
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.jobs import deterrence
@@ -29,7 +29,7 @@ from hydra_node.protocol.jobs.segments import encode_segment
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
-from tests.support.chain.committee import form_committee, make_move
+from tests.support.chain.committee import begin_training, form_committee, make_move
 from tests.support.training.cheats import Cheat
 from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job
 from tests.support.validator.bad_voters import DeadEvidence, Lazy
@@ -153,8 +153,7 @@ async def test_a_certified_segment_that_is_flawed_pays_nobody(world: World, outc
         committee, job_id = job.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, committee, job_id)
         async with coalition(job, "ann", "eve") as trainers:
-            roster = [job.client(name).address for name in ("ann", "eve")]
-            await asyncio.to_thread(make_move, committee, job_id, Launch(roster, [], 0))
+            await asyncio.to_thread(begin_training, committee, job_id)
             swarm, eve = await trainers.swarm(), trainers.peer("eve")
 
         def certify(cid: str, last: record.StepRecord) -> None:

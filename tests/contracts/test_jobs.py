@@ -106,6 +106,7 @@ def job(world):
     job = world.start("open a training job", world.training.openTraining, TRAINING, [])
     for trainer in world.trainers:
         world.send("join a job", trainer, world.training.join, job)
+    world.move("seat three trainers", "seat", job, ([each.address for each in world.trainers],))
     world.move("restart", "restart", job, ([each.address for each in world.trainers], [], 0))
     return job
 

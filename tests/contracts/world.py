@@ -18,10 +18,14 @@ REWARD, FEE, OPENING_FEE, BOND = 1200 * HYDRA, 72 * HYDRA, 10 * HYDRA, 2 * HYDRA
 VALIDATOR_STAKE, TRAINER_STAKE = 2000 * HYDRA, 100 * HYDRA
 JOB = (HASH, CID, REWARD, FEE, 10 * DAY, HOUR)
 CAMPAIGN = (DAY, 1000, 64, BOND, 64_000, HYDRA // 2, False)
-TRAINING = (HYDRA // 100, TRAINER_STAKE, 100, 3)
+TRAINING = (HYDRA // 100, TRAINER_STAKE, 100, 3, 3)
 CONTENT = (HASH, 40, CID, HASH, HASH, HASH)  # the arguments of a submission's reveal
 BALLOT = "((bytes32,uint96,bool,uint256[],string),int64,bool)"
-MOVES = {"certify": (0, "(uint32,bytes32,bytes32,string)"), "restart": (1, "(address[],address[],uint32)")}
+MOVES = {
+    "seat": (2, "(address[])"),
+    "certify": (0, "(uint32,bytes32,bytes32,string)"),
+    "restart": (1, "(address[],address[],uint32)"),
+}
 
 
 class Result(NamedTuple):
@@ -101,7 +105,7 @@ class World:
         return job
 
     def move(self, action, function, job, content):
-        """Have all validators sign a certificate or a launch, and send it to the function of this name."""
+        """Have all validators sign a move, and send it to the function of this name."""
         kind, struct = MOVES[function]
         link = self.training.head(job)["link"]
         values = [chain.id, self.training.address, job, link, kind, keccak(encode([struct], [content]))]

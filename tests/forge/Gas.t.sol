@@ -22,13 +22,15 @@ contract GasTest is World {
         _id = work(openTraining());
         Ballot memory ballot = faulting(paying(_id, WORKER, PAY));
         address[] memory members = committees.members(_id);
+        address[] memory trainers = new address[](64);
         for (uint256 i = 0; i < 64; ++i) {
             supply(person(i));
-            join(_id, person(i));
+            applyFor(_id, trainers[i] = person(i));
             // The most penalties that a result can hold.
             accuse(_id, members[i % members.length]);
             judging(ballot, i, person(i));
         }
+        giveSeats(_id, trainers);
         openRound(_id, WORKER);
         decide(_id, 256, paying(_id, STRANGER, PAY));
         appeal(_id, WORKER);
@@ -62,7 +64,7 @@ contract GasTest is World {
     function measureJoin(address who) external returns (uint256 gas) {
         supply(who);
         gas = gasleft();
-        join(_id, who);
+        applyFor(_id, who);
         gas -= gasleft();
     }
 
@@ -157,10 +159,13 @@ contract JobGasTest is World {
     }
 
     function _begin() private {
+        Seating memory seating = Seating(new address[](TRAINERS));
         for (uint256 i = 0; i < TRAINERS; ++i) {
-            join(ID, person(i));
+            applyFor(ID, seating.trainers[i] = person(i));
             _count();
         }
+        training.seat(ID, seating, _quorum(digestOf(ID, seating)));
+        _count();
         training.restart(ID, alone(person(0)), _quorum(digestOf(ID, alone(person(0)))));
         _count();
         _log("join and begin");

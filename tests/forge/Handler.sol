@@ -280,6 +280,8 @@ contract Handler is Coalition {
             attempt(EVE, address(stakes), abi.encodeCall(stakes.stake, (Role.Trainer, training.terms(id).stake)));
             if (!attempt(EVE, address(training), abi.encodeCall(training.join, (id)))) return;
         }
+        vm.assertEq(training.trainer(id, EVE).allocation, 0, "only a seat locks stake");
+        giveSeats(id, alone(EVE).roster);
         uint96 bond = training.bondOf(id);
         stake(Role.Trainer, WATCHER, bond);
         _watcherStake += bond;

@@ -12,11 +12,12 @@ contract TrainingRegistryTest is World {
     }
 
     function test_bounds_of_terms() public {
-        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 64));
-        for (uint256 i = 0; i < 5; ++i) {
+        training.checkTerms(offer, TrainingTerms(0, 100_000 ether, 1, 64, 64));
+        for (uint256 i = 0; i < 7; ++i) {
             TrainingTerms memory terms = trainingTerms;
             if (i < 2) terms.stake = i == 0 ? 10 ether - 1 : 100_000 ether + 1;
             else if (i < 4) terms.minTrainers = i == 2 ? 0 : 65;
+            else if (i < 6) terms.seats = i == 4 ? 0 : 65;
             else terms.steps = 0;
             outOfRange();
             training.openTraining(offer, terms, namedTrainers);
@@ -97,6 +98,63 @@ contract TrainingRegistryTest is World {
         training.release(ID, STRANGER);
         eq(allocated(Role.Trainer, STRANGER), 0);
         require(!training.isReleasable(ID, STRANGER) && training.isReleasable(ID, WORKER));
+    }
+
+    function test_only_a_seat_locks_stake() public {
+        applyFor(work(ID), SPONSOR);
+        eq(allocated(Role.Trainer, SPONSOR), 0);
+        by(SPONSOR);
+        training.leave(ID);
+        join(ID, SPONSOR);
+        eq(allocated(Role.Trainer, SPONSOR), TRAINER_STAKE);
+        fails(TrainingRegistry.NotWaiting.selector, SPONSOR);
+        training.stopWaiting(ID);
+    }
+
+    function test_unbonding_stake_backs_no_application() public {
+        _leave();
+        unstake(Role.Trainer, STRANGER, 1);
+        _cannotJoin(ID, STRANGER, StakeManager.InsufficientStake.selector);
+    }
+
+    function test_a_seating_skips_those_without_an_application_or_free_stake() public {
+        uint256 other = openTraining();
+        applyFor(other, WORKER);
+        by(WORKER);
+        training.join(ID);
+        giveSeats(other, alone(WORKER).roster);
+        stake(Role.Trainer, SPONSOR, TRAINER_STAKE);
+
+        address[] memory trainers = new address[](3);
+        (trainers[0], trainers[1], trainers[2]) = (WORKER, SPONSOR, STRANGER);
+        giveSeats(ID, trainers);
+        require(!training.trainer(ID, WORKER).wasSeated && !training.trainer(ID, SPONSOR).wasSeated);
+        eq(allocated(Role.Trainer, STRANGER), TRAINER_STAKE);
+    }
+
+    function test_a_seating_needs_a_quorum_and_enough_seats() public {
+        trainingTerms.seats = 1;
+        uint256 small = openTraining();
+        Seating memory two = Seating(new address[](2));
+        bytes memory signatures = signedBy(small, 0, validators, digestOf(small, two));
+        outOfRange();
+        training.seat(small, two, signatures);
+        signatures = signedBy(ID, 0, 1, digestOf(ID, two));
+        (bool succeeded,) = address(training).call(abi.encodeCall(training.seat, (ID, two, signatures)));
+        require(!succeeded);
+    }
+
+    function test_a_replaced_trainer_can_be_slashed_and_a_waiting_one_cannot() public {
+        work(ID); // which gives STRANGER's seat to WORKER
+        applyFor(ID, SPONSOR);
+        accuse(ID, WORKER);
+        Ballot memory ballot = paying(ID, STRANGER, 1);
+        judging(ballot, 0, STRANGER);
+        judging(ballot, 0, SPONSOR);
+        settle(ID, ballot);
+        eq(staked(STRANGER), 0);
+        eq(claim(ID, STRANGER, 1), 1);
+        require(!training.trainer(ID, SPONSOR).banned);
     }
 
     function _cannotJoin(uint256 id, address who, bytes4 reason) private {

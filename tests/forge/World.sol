@@ -11,7 +11,7 @@ import {Job, JobEscrow, JobTerms, Kind, Ledger, State} from "../../contracts/Job
 import {Review, Round, Settlements, Stage} from "../../contracts/Settlements.sol";
 import {Role, StakeManager} from "../../contracts/StakeManager.sol";
 import {CampaignTerms, Lot, SubmissionRegistry, SubmissionState} from "../../contracts/SubmissionRegistry.sol";
-import {Accusation, Launch, Certificate, Docket, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
+import {Accusation, Launch, Certificate, Docket, Seating, TrainingRegistry, TrainingTerms} from "../../contracts/TrainingRegistry.sol";
 import {Ballot, Result, Vote, Voter, Voting} from "../../contracts/Voting.sol";
 import {System} from "./System.sol";
 import {Vm, vm} from "./Vm.sol";
@@ -68,7 +68,7 @@ abstract contract World {
     address[] internal namedTrainers;
     JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
     CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND, 64_000, 0.1 ether, false);
-    TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1);
+    TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1, 64);
 
     /// @notice Six equal validators, so that every draw gives each three tickets and any four are a quorum.
     function setUp() public virtual {
@@ -265,7 +265,17 @@ abstract contract World {
         return keccak256(abi.encode(who));
     }
 
+    /// @notice Apply for a seat, and get the only one that is taken.
     function join(uint256 id, address who) internal {
+        applyFor(id, who);
+        giveSeats(id, alone(who).roster);
+    }
+
+    function giveSeats(uint256 id, address[] memory trainers) internal {
+        training.seat(id, Seating(trainers), signedBy(id, 0, validators, digestOf(id, Seating(trainers))));
+    }
+
+    function applyFor(uint256 id, address who) internal {
         stake(Role.Trainer, who, training.terms(id).stake);
         by(who);
         training.bindPeer(peerKey(who), new bytes(64));
@@ -300,6 +310,10 @@ abstract contract World {
 
     function digestOf(uint256 id, Launch memory launch_) internal view returns (bytes32) {
         return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 1, keccak256(abi.encode(launch_))));
+    }
+
+    function digestOf(uint256 id, Seating memory seating) internal view returns (bytes32) {
+        return keccak256(abi.encode(block.chainid, training, id, training.head(id).link, 2, keccak256(abi.encode(seating))));
     }
 
     /// @notice The signatures of the members in the range [from, to), in ascending order of signer.

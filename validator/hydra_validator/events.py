@@ -98,6 +98,12 @@ class HeadRestarted(Event, frozen=True, tag="restarted"):
     expelled: list[str]
 
 
+class SeatsAssigned(Event, frozen=True):
+    """The committee has given a job's seats to these `trainers`."""
+
+    trainers: list[str]
+
+
 class Audited(Event, frozen=True):
     """The result of a training job's round was computed."""
 

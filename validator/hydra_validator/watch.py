@@ -30,6 +30,7 @@ class Watch:
     def __init__(self, client: ChainClient, report: Listener) -> None:
         self.client = client
         self.now = 0  # chain time, seconds
+        self.is_connected = True  # whether the latest poll has succeeded
         self._report = report
         self._history = client.history
         self._seeds: dict[bytes, bytes] = {}  # by block hash
@@ -54,7 +55,9 @@ class Watch:
                 now = await self.call(chain_time, self.client.rpc)
                 await self.call(self._history.refresh)
                 self.now = now
+                self.is_connected = True
             except (RpcUnavailableError, RpcError) as error:
+                self.is_connected = False
                 self._report(Notice(str(error), CommonTopic.CHAIN_UNAVAILABLE))
             async with self._updated:
                 self._updated.notify_all()

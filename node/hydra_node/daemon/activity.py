@@ -87,6 +87,8 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
             )
         if isinstance(event, events.Done) and event.job:
             jobs.pop(event.job, None)
+        if isinstance(event, Notice) and event.topic is Topic.MOVED_ON:
+            jobs = {number: job for number, job in jobs.items() if number != event.job or job.samples}
         changed = replace(self, jobs=jobs)
         if text:
             # A message that repeats, as during an outage, must not displace the others.
@@ -111,9 +113,11 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
 def _state_after(event: Event) -> TrainerState | None:
     """Return the state that an event begins. Most begin none, such as those about the pay of an earlier job."""
     match event:
-        case events.FetchingCheckpoint() | Notice(topic=Topic.FETCHING | Topic.BENCHMARK | Topic.RESUMED):
+        case (
+            events.FetchingCheckpoint() | Notice(topic=Topic.FETCHING | Topic.BENCHMARK | Topic.RESUMED | Topic.SEATED)
+        ):
             return TrainerState.PREPARING
-        case events.Joined() | events.Trained() | Notice(topic=Topic.WORK_OMITTED):
+        case events.Joined() | events.Trained() | Notice(topic=Topic.WORK_OMITTED | Topic.AWAITING_SEAT):
             return TrainerState.WAITING
         case Notice(topic=Topic.WAITING | Topic.PASSED_OVER | Topic.AWAITING_COMMITTEE | Topic.AWAITING_SETTLEMENT):
             return TrainerState.WAITING

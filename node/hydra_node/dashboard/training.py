@@ -189,7 +189,7 @@ def _trainers(view: ChainView, number: int, head: Head, document: SettlementDocu
     history = view.history
     rewards = document.rewards()
     banned = {event.trainer: event.slashed for event in history.find(events.TrainerBanned, job_id=number)}
-    joined = enrollment(history, number, view.chain_id, view.training_registry).joined_in
+    joined = enrollment(history, number, view.chain_id, view.training_registry).seated_in
     expelled = head.expelled
     statements = {each.account: each for each in document.trainers}
     trainers = []

@@ -79,7 +79,7 @@ async def training(world: World) -> AsyncIterator[Host]:
             spec = await asyncio.to_thread(plan_job, host, data)
             cid = await asyncio.to_thread(host.ipfs.add, spec.canonical_bytes())
             await validator.wait_for("staked")
-            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, 2)
+            terms = TrainingTerms(HYDRA // 50, trainers.STAKE, spec.steps, 2, spec.seats)
             await asyncio.to_thread(actions.open_job, sponsor, JobTerms(spec.digest(), str(cid), *OFFER), terms)
             yield host
         finally:
@@ -144,7 +144,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
 def test_see_a_canceled_job(scene: Scene, width: int) -> None:
     scene.world.validators[0].stop()  # it would decline the invalid spec, which ends the job
     client = scene.world.client("sponsor")
-    terms = TrainingTerms(1, trainers.STAKE, 10, 2)
+    terms = TrainingTerms(1, trainers.STAKE, 10, 2, seats=64)
     job = actions.open_job(client, JobTerms(bytes(32), "<img src=x onerror=alert(1)>", *OFFER), terms)
     actions.collect(client)  # the refunds of earlier jobs
     before, page = client.token.balance_of(client.address), scene.open(width, job)

@@ -10,12 +10,12 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance, current_phase
 from hydra_node.chain.contracts.moves import move_digest, signer_of
 from hydra_node.chain.enums import Role
-from tests.support.chain.committee import JOB, decide, form_committee, make_move, skip_time
+from tests.support.chain.committee import JOB, begin_training, decide, form_committee, make_move, skip_time
 from tests.support.chain.network import Network
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 
 HYDRA = 10**18
-TERMS = TrainingTerms(rate_per_sample=1, stake=4 * HYDRA, steps=10, min_trainers=1)
+TERMS = TrainingTerms(rate_per_sample=1, stake=4 * HYDRA, steps=10, min_trainers=1, seats=64)
 CURVE_ORDER = 0xFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFFEBAAEDCE6AF48A03BBFD25E8CD0364141
 
 
@@ -70,7 +70,7 @@ def test_projection_and_phase_follow_two_closing_rounds(network: Network, valida
     trainer.training.bind_peer(b"k" * 32, bytes(64))
     trainer.training.join(job)
     assert current_phase(trainer, job).label == "waiting for trainers"
-    make_move(validator, job, Launch([trainer.address], [], opens_at=0))
+    begin_training(validator, job)
     assert current_phase(trainer, job).label == "training"
     make_move(validator, job, certificate(TERMS.steps))
     assert current_phase(trainer, job).label == "waiting for validators"

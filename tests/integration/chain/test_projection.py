@@ -18,7 +18,7 @@ HYDRA = 10**18
 
 def test_projection_and_phase_follow_a_campaign(network: Network) -> None:
     client = network.client(tokens=200 * HYDRA)
-    campaign, training = open_job(client, JOB, CAMPAIGN), open_job(client, JOB, TrainingTerms(1, HYDRA, 1, 1))
+    campaign, training = open_job(client, JOB, CAMPAIGN), open_job(client, JOB, TrainingTerms(1, HYDRA, 1, 1, seats=64))
     client.settlements.cancel(training)
     assert current_phase(client, training).label == "canceled"
     assert current_phase(client, campaign).label == "waiting for validators to accept"

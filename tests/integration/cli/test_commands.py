@@ -402,7 +402,7 @@ def test_job_with_unavailable_dataset_is_rejected(hydra: Command, balances: Bala
 
 def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: Path) -> None:
     (tmp_path / "model").write_text("mine")
-    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1))
+    number = open_job(client_of(home, "me"), JOB, TrainingTerms(1, 10**18, 1, 1, seats=64))
     assert_error(hydra("job", "export", str(number), "--out", str(tmp_path / "model")), "model exists")
 
 
@@ -517,6 +517,6 @@ def test_second_machine_joins_through_config(home: Path, hydra: Command, tmp_pat
 
 def test_job_show_lists_the_named_trainers(home: Path, hydra: Command) -> None:
     friend = "0x" + "3" * 40
-    terms = TrainingTerms(rate_per_sample=1, stake=100 * 10**18, steps=10, min_trainers=1)
+    terms = TrainingTerms(rate_per_sample=1, stake=100 * 10**18, steps=10, min_trainers=1, seats=64)
     number = open_job(client_of(home, "me"), JOB, terms, trainers=[friend])
     assert f"named trainers: {friend}" in hydra("job", "show", str(number)).stdout

@@ -7,8 +7,12 @@ from pathlib import Path
 import pytest
 
 from examples.demo.cluster import with_defaults
+from hydra_node.chain.bindings.structs import Seating
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
+from hydra_node.p2p.identity import Identity
+from hydra_node.protocol.jobs import registration
+from tests.support.chain.committee import make_move
 from tests.support.commands import Command, client_of, run_in, started, stored_digits, until
 
 HYDRA = 10**18
@@ -62,8 +66,10 @@ def test_leaving_and_canceling_free_stake_and_reward(home: Path, hydra: Command,
     for name in ("me", "vera"):
         client = client_of(home, name)
         stake(client, Role.TRAINER, 100 * HYDRA)
-        client.training.bind_peer(name.encode().ljust(32), bytes(64))
-        client.training.join(job)
+        registration.join(client, Identity.generate(), job)
+    shown = json.loads(hydra("job", "show", str(job), "--json").stdout)
+    assert (shown["seated"], len(shown["waiting"])) == ([], 2)
+    make_move(client_of(home, "vera"), job, Seating(shown["waiting"]))
     assert "100 HYDRA is allocated to running jobs" in hydra("unstake", "1 HYDRA").stderr
     assert "you can unstake now" in hydra("job", "leave", str(job), "--yes").stdout
     assert hydra("unstake", "100 HYDRA").returncode == 0

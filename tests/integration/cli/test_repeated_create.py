@@ -26,7 +26,7 @@ from tests.support.validator.validators import HYDRA, World, running_world
 
 pytestmark = pytest.mark.slow
 
-TRAINING = TrainingTerms(1, HYDRA, 1, 1)
+TRAINING = TrainingTerms(1, HYDRA, 1, 1, seats=64)
 CRASHING_CLI = """
 import runpy, sys
 from hydra_node.chain.tx import sender

@@ -13,7 +13,7 @@ import pytest
 
 from hydra_node.allreduce.core import record
 from hydra_node.chain.bindings.events import BallotRevealed, ResultProposed, RoundOpened
-from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.ipfs import errors
 from hydra_node.p2p.host import Host
@@ -26,7 +26,7 @@ from hydra_validator.audit.settlement import Holdings
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, UnsuitableJobError
 from hydra_validator.committee.votes import ABSTENTION, proposal_of
 from hydra_validator.watch import Watch
-from tests.support.chain.committee import decide, form_committee, make_move
+from tests.support.chain.committee import begin_training, decide, form_committee, make_move
 from tests.support.chain.projection_check import assert_projection_matches_contracts
 from tests.support.sandbox import sabotage
 from tests.support.validator.audited_job import FEE, RATE, STAKE, AuditedJob, Seat, audited_job
@@ -165,8 +165,7 @@ async def test_work_is_paid_and_cheats_are_slashed_after_the_committee_and_the_j
         member, job_id = job.client("val"), job.job.job_id
         await asyncio.to_thread(form_committee, member, job_id)
         async with coalition(job, "ann", "eve") as trainers:
-            roster = [job.client(name).address for name in ("ann", "eve")]
-            await asyncio.to_thread(make_move, member, job_id, Launch(roster, [], 0))
+            await asyncio.to_thread(begin_training, member, job_id)
             swarm = await trainers.swarm()
         step = await asyncio.to_thread(swarm.step, {trainers.peer("eve"): negated})
         await job.accuse("ann", step.signed, step.before)

@@ -143,7 +143,7 @@ class JobSchedule:
         spec = _spec(rng.choice((1, 9, 20, 200)), rng.choice((0.0, 1e-9, 0.05, 0.99, 1.0)))
         stake = deterrence.lowest_stake(spec, RATE) * rng.choice((1, 3, 10**9))
         clock = pace.DEVNET_CLOCK
-        terms = TrainingTerms(RATE, stake, spec.steps, 1)
+        terms = TrainingTerms(RATE, stake, spec.steps, 1, spec.seats)
         shortest = estimate.catch_up_seconds(spec, terms, REPLAY_SPEED, clock)
         window = rng.choice((shortest, 3 * shortest))
         duration = rng.choice((2 * shortest, 365 * 86_400))
@@ -162,7 +162,7 @@ class JobSchedule:
 def timing_of(steps: int, segment_steps: int, stall_seconds: int, audit_rate: float = 1.0) -> AuditTiming:
     """Return a job with the lowest stake that allows such segments."""
     spec = _spec(steps, audit_rate)
-    terms = TrainingTerms(RATE, deterrence.lowest_stake(spec, RATE, segment_steps), steps, 1)
+    terms = TrainingTerms(RATE, deterrence.lowest_stake(spec, RATE, segment_steps), steps, 1, seats=64)
     clock = pace.DEVNET_CLOCK._replace(certify_seconds=stall_seconds, min_stall_seconds=stall_seconds)
     return FixedSegments(spec, terms, clock, 600, 60, 16 * REPLAY_SPEED, segment_steps)
 

@@ -2,7 +2,7 @@
 
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import TrainerJoined
-from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Launch, Lot, Result
+from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Certificate, JobTerms, Launch, Lot, Result, Seating
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.moves import Move, move_digest
@@ -44,11 +44,13 @@ def form_committee(validator: ChainClient, job_id: int) -> None:
 
 
 def make_move(validator: ChainClient, job_id: int, move: Move) -> Receipt:
-    """Sign a certificate or a launch as the whole committee, and send it."""
+    """Sign a move as the whole committee, and send it."""
     _, _, link = validator.training.view("head", job_id)
     signatures = validator.sign_message(move_digest(validator.deployment, job_id, link, move))
     if isinstance(move, Certificate):
         return validator.training.certify(job_id, move, signatures)
+    if isinstance(move, Seating):
+        return validator.training.seat(job_id, move, signatures)
     return validator.training.restart(job_id, move, signatures)
 
 
@@ -69,9 +71,10 @@ def decide(validator: ChainClient, job_id: int, result: Result) -> None:
 
 
 def begin_training(member: ChainClient, job_id: int) -> None:
-    """As a committee's only member, begin a job's first launch with everyone who has joined."""
+    """As a committee's only member, seat everyone who has joined, and begin the first launch."""
     member.history.refresh()
     launch = Launch([event.trainer for event in member.history.find(TrainerJoined, job_id=job_id)], [], 0)
+    make_move(member, job_id, Seating(launch.roster))
     make_move(member, job_id, launch)
 
 

@@ -50,8 +50,11 @@ async def main(options: dict[str, Any]) -> None:
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
-        chosen = await JobFinder(host, client, trainer, report).next_job()
-        await Trainer(host, client, trainer, report, chosen).run()
+        if trainer.follow:  # for one job, so that its error ends the process
+            finder = JobFinder(host, client, trainer, report)
+            await Trainer(finder, await finder.next_job()).run()
+        else:
+            await agent.train(host, client, trainer, report)
 
 
 if __name__ == "__main__":

@@ -188,7 +188,7 @@ class World:
         offer = JobTerms(
             spec.digest(), cid, 1_000 * HYDRA, 50 * HYDRA, **{"duration": 86_400, "window": 600, **changes}
         )
-        terms = TrainingTerms(rate_of(spec), STAKE, spec.steps, spec.min_trainers)
+        terms = TrainingTerms(rate_of(spec), STAKE, spec.steps, spec.min_trainers, spec.seats)
         return actions.open_job(self.client(SPONSOR), offer, terms)
 
     async def validate(self, account: int = VALIDATOR, **options: Any) -> TrainerProcess:

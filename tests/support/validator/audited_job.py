@@ -263,7 +263,7 @@ async def audited_job(
         made = made.replace(first_gradient=first_gradient or made.first_gradient)
         sponsor, cid = world.client("sponsor"), await asyncio.to_thread(host.ipfs.add, made.canonical_bytes())
         offer = JobTerms(made.digest(), str(cid), 400 * HYDRA, FEE, duration=duration, window=window)
-        terms = TrainingTerms(rate, STAKE, made.steps, made.min_trainers)
+        terms = TrainingTerms(rate, STAKE, made.steps, made.min_trainers, made.seats)
         await asyncio.to_thread(skip_time, sponsor, 2)  # the stake matures
         job_id = await asyncio.to_thread(actions.open_job, sponsor, offer, terms)
 

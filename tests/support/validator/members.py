@@ -17,7 +17,7 @@ CLOCK = Clock(certify_seconds=20, min_stall_seconds=60, accuse_seconds=2, link_s
 def timing_of(audit_rate: float = 0.05, stake: int = 10**6, **changes: Any) -> AuditTiming:
     spec = digits_spec(steps=STEPS, global_batch=BATCH, audit_rate=audit_rate)
     timing = AuditTiming(
-        spec, TrainingTerms(1, stake, STEPS, 2), CLOCK, duration=10_000, window=600, samples_per_s=BATCH
+        spec, TrainingTerms(1, stake, STEPS, 2, seats=64), CLOCK, duration=10_000, window=600, samples_per_s=BATCH
     )
     return replace(timing, **changes)
 

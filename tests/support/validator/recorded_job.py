@@ -55,7 +55,7 @@ class RecordedJob:
         services.host.configure_mock(ipfs=ipfs, directory=folder, store=store, api=api, fetch=AsyncMock())
         published = publish(ipfs, program(dataset=_write_samples(ipfs)))
         self.job = TrainingJob(
-            JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2), DATA, DATA.head(0)
+            JOB_ID, spec_of(published), published, TrainingTerms(RATE, 1000, 8, 2, seats=64), DATA, DATA.head(0)
         )
         self.model = FlatModel.of(self.job.program)
         self.bench = Workbench(services, JOB_ID, self.job.spec, self.job.terms, window=60)
@@ -70,6 +70,8 @@ class RecordedJob:
         signature = sign_binding(key, CHAIN_ID, REGISTRY, wallet)
         self.history.emit(events.PeerBound, wallet=wallet, peer_key=key.public_key, signature=signature)
         self._emit(events.TrainerJoined, trainer=wallet, peer_key=key.public_key)
+        trainers = [each.trainer for each in self.history.find(events.TrainerJoined)]
+        self._emit(events.Seated, trainers=trainers, taken=[True] * len(trainers), link=bytes(32))
 
     def restart(self, state: TrainState | None = None) -> Swarm:
         """Begin a launch of ANN, BEN and EVE, and return its swarm."""

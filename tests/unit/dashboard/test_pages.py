@@ -31,7 +31,7 @@ HYDRA = 10**18
 ADA, BOB = "0x" + "a" * 40, "0x" + "b" * 40
 REGISTRY = "0x" + "1" * 40
 TERMS = CampaignTerms(100, 100, 64, HYDRA, 6400, 1, invited_only=False)
-TRAINING = TrainingTerms(1, 1, 8, 1)
+TRAINING = TrainingTerms(1, 1, 8, 1, seats=64)
 RESULT = Result(b"root", 30 * HYDRA, True, (), "")
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.bindings.events import PeerBound, TrainerJoined
+from hydra_node.chain.bindings.events import PeerBound, Seated, TrainerJoined
 from hydra_node.dashboard.timeline import SegmentSummary, spans_of, timeline
 from hydra_node.p2p.identity import Identity
 from hydra_node.protocol.jobs.registration import sign_binding
@@ -18,6 +18,7 @@ def joined(wallet: str, identity: Identity) -> list[ContractEvent]:
     return [
         make_event(PeerBound, wallet=wallet, peer_key=identity.public_key, signature=signature),
         make_event(TrainerJoined, job_id=1, trainer=wallet, peer_key=identity.public_key),
+        make_event(Seated, job_id=1, trainers=[wallet], taken=[True]),
     ]
 
 

@@ -17,7 +17,7 @@ from hydra_validator.audit.timing import MAX_STALL_DOUBLINGS, AuditTiming
 RECOVERY_SECONDS = 8.0
 """How long no trainer must have had a quorum before the committee restarts the training."""
 GATHER_SECONDS = 10.0
-"""How long the first launch waits for trainers that have joined but are not online."""
+"""How long the first seating and the first launch wait for trainers that have joined but are not online."""
 FAILURES_BEFORE_TURNS = 2
 MAX_DOUBLINGS = 20
 MAX_EXPELLED = 256  # the contract's limit on the trainers that one restart expels
@@ -36,8 +36,8 @@ class Trainers:
     """What a member sees of the trainers, by wallet.
 
     Attributes:
-        active: The trainers that may work, in the order of their lots, each with the launch during which it joined.
-        online: The trainers that would take part in a new launch.
+        active: The trainers that have a seat, in the order of their lots, each with the launch in which it got it.
+        online: The trainers that are ready to work, with or without a seat.
         has_swarm: Whether any claims to be training in the current launch, or to hold steps that are not checked yet.
         slashed: The trainers whose stake a final round has taken.
         is_drawing: Whether lots are still to be drawn for the first launch.
@@ -78,6 +78,7 @@ class Certifier:
         self.trainers = Trainers({})
         self._target: int | None = None
         self._moved_at = self._checked_at = self._swarm_seen_at = self._too_few_at = self._observed_at = now
+        self._seat_free_at = now
         self._longest_step = 0.0  # of this launch, in seconds
         self._segment_from = 0
         self._segment_began_at = now
@@ -89,6 +90,9 @@ class Certifier:
         if head.link == self.head.link:
             return
         is_new_launch = head.restarts != self.head.restarts
+        if not is_new_launch and head.step == self.head.step:
+            self.head = head  # a seating is no progress, so it must not postpone a certificate or a restart
+            return
         if is_new_launch:
             self._checked.clear()
             self._longest_step = 0.0
@@ -113,6 +117,8 @@ class Certifier:
             self._swarm_seen_at = now
         if len(trainers.online) < self._terms.min_trainers:
             self._too_few_at = now
+        if len(trainers.active) < self._terms.seats:
+            self._seat_free_at = now
 
     def on_resumed(self, position: CheckedPosition) -> None:
         """Forget all uncertified steps, because this member continues from `position`, which is the head."""
@@ -209,7 +215,7 @@ class Certifier:
         culprits = self.culprits
         seen = self.trainers.online.union(also_online).difference(culprits)
         candidates = {wallet: joined for wallet, joined in self.trainers.active.items() if wallet in seen}
-        if len(candidates) < (1 if self.head.launch else self._terms.min_trainers):
+        if len(candidates) < self._smallest_roster():
             return None
         roster, opens_at = choose_roster(self.head, candidates, culprits, self._segment_steps)
         return Launch(roster, culprits, min(opens_at, self._terms.steps))
@@ -217,6 +223,11 @@ class Certifier:
     def endorses(self, launch: Launch, now: float) -> bool:
         """Return whether this member would sign another one's proposal."""
         return launch == self.launch_to_start(now, launch.roster)
+
+    def _smallest_roster(self) -> int:
+        # Squatters that hold the seats but are never online together would otherwise avoid their turns alone for ever.
+        has_waited = self._observed_at >= max(self._too_few_at, self._seat_free_at) + self._stall_seconds
+        return 1 if self.head.launch or has_waited else self._terms.min_trainers
 
     def _is_restart_due(self, now: float) -> bool:
         if self.head.step == self._terms.steps:
@@ -259,7 +270,7 @@ def choose_roster(
 
     Args:
         head: The job's head.
-        candidates: The online trainers in the order of their lots, each with the launch during which it joined.
+        candidates: The online trainers in the order of their lots, each with the launch in which it got its seat.
         culprits: The trainers that this restart expels. A launch that ends in a conviction has not failed.
         segment_steps: The job's steps per segment.
 

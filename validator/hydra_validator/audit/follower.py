@@ -131,6 +131,8 @@ class Follower:
         spec = self._spec
         if record.codec != spec.codec or not record.is_clipped_correctly(spec.clip, spec.max_result_norm):
             raise InvalidStepError(f"step {record.step} has another codec or other clip factors than the job")
+        if len(record.contributors) > spec.seats:
+            raise InvalidStepError(f"step {record.step} has more contributors than the job has seats")
         trained = sum(sampler.credited.values())
         if 2 * trained < (record.step + 1 - 2 * EMPTY_STEPS) * spec.global_batch:
             raise InvalidStepError(f"the steps up to {record.step} leave out more than half of their samples")

@@ -1,8 +1,8 @@
-"""The order of a job's trainers, drawn by lot. The first that is online leads the swarm.
+"""The order of a job's trainers, drawn by lot. The first that are online get the seats, and the very first leads.
 
 A leader chooses who works and who sums, so neither a chosen key nor a fast script must win that place. A trainer's
-*lot* is a hash of its wallet and of the beacon's first seed after it joined, which took the job's stake. It keeps that
-lot for the whole job: neither joining again nor forcing a restart draws another.
+*lot* is a hash of its wallet and of the beacon's first seed after it joined, which needed the job's stake. It keeps
+that lot for the whole job: neither joining again nor forcing a restart draws another.
 """
 
 import hashlib
@@ -29,7 +29,7 @@ class Lottery:
                 self._lots[joined] = hashlib.sha256(seed + f"lot:{joined.job_id}:{joined.trainer}".encode()).digest()
 
     def order(self, enrollment: JoinedTrainers) -> list[str]:
-        """Return the wallets of the active trainers whose lot is drawn, beginning with the winner."""
+        """Return the wallets of the seated and waiting trainers whose lot is drawn, beginning with the winner."""
         drawn = [joined for joined in _applications(enrollment) if joined in self._lots]
         return [joined.trainer for joined in sorted(drawn, key=self._lots.__getitem__)]
 
@@ -40,4 +40,4 @@ class Lottery:
 
 
 def _applications(enrollment: JoinedTrainers) -> list[TrainerJoined]:
-    return [enrollment.first_joins[wallet] for wallet in enrollment.active().values()]
+    return [enrollment.first_joins[wallet] for wallet in (enrollment.active() | enrollment.waiting()).values()]

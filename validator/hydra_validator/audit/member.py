@@ -20,9 +20,10 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.protocol.jobs.accusation_outcome import open_accusations
-from hydra_node.protocol.jobs.head import Certification, Head, head_of
+from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Certification, Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
+from hydra_node.protocol.jobs.seats import candidates
 from hydra_node.protocol.jobs.segments import InvalidStepError, SignedStep, check_signed
 from hydra_node.runner.journal import (
     JournalStatus,
@@ -41,6 +42,7 @@ from hydra_validator.audit.lottery import Lottery
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
+from hydra_validator.audit.seating import SeatAllocator, SeatView
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
@@ -163,7 +165,9 @@ class CommitteeMember:
         self._certifier = Certifier(timing, self._backlog, time.monotonic())
         self._replayer = Replayer(bench, self._backlog, self._certifier.on_convicted)
         self._missed = MissedSteps(bench, self._backlog, self._replayer, head_of(self._history, self._job_id))
-        self._mover = HeadMover(bench, self._certifier)
+        self._seats = SeatAllocator(timing, time.monotonic())
+        self._mover = HeadMover(bench, self._certifier, self._seats)
+        self._candidates: dict[str, str] = {}
         self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
         self._position: _Position | None = None
@@ -224,6 +228,7 @@ class CommitteeMember:
                 # Replay in the background. A false step is accused there, whether or not it is certified by then.
                 self._replayer.add(replays)
                 self._missed.on_checked(number, work.record)
+                self._seats.excuse(wallet for peer, wallet in self._enrollment.wallets.items() if peer in work.samples)
 
                 # Certify. Once a quorum has signed, the next round pays for the step's samples.
                 position.step += 1
@@ -331,7 +336,9 @@ class CommitteeMember:
         """Run `Follower.check` in the job's sandbox."""
         # The signers of a stored or certified step had stake when it was first checked.
         was_checked = offer.is_stored or number < self._certifier.head.step
-        trainers = frozenset(self._enrollment.wallets) if was_checked else self._enrollment.liable()
+        lead_steps = LEAD_SEGMENTS * self._certifier.timing.segment_steps
+        enrollment = self._enrollment
+        trainers = frozenset(enrollment.wallets) if was_checked else enrollment.workers_of(number, lead_steps)
         floor, keep = self._needed_states()
         call = partial(sandboxed.check, self._bench.setting, offer, trainers, save_as, floor=floor, keep=keep)
         self._certifier.is_checking = True
@@ -408,21 +415,42 @@ class CommitteeMember:
             self._observe()
 
     def _observe(self) -> None:
-        self._enrollment = enrollment_of(self._client, self._job_id)
+        # The head comes first. If a seating arrives in between, the link is the outdated part, and no move can use it.
         self._mover.on_head(head_of(self._history, self._job_id))
+        self._enrollment = enrollment_of(self._client, self._job_id)
+        self._candidates = candidates(self._history, self._enrollment, self._certifier.timing.terms.stake)
         self._certifier.is_closing = not seconds_left(job_state(self._history, self._job_id), self._watch.now)
         self._backlog.is_judging = self._bench.is_judging
         self._certifier.on_trainers(self._trainers(), time.monotonic())
+        self._seats.observe(self._seat_view(), time.monotonic())
+        if not self._watch.is_connected:  # this member is probably the one that is offline
+            self._seats.excuse(self._enrollment.seated_in)
+
+    def _seat_view(self) -> SeatView:
+        enrollment = self._enrollment
+        waiting = set(self._candidates.values())
+        return SeatView(
+            head=self._certifier.head,
+            seated={wallet: enrollment.seated_in[wallet] for wallet in enrollment.active().values()},
+            waiting=[wallet for wallet in self._lottery.order(enrollment) if wallet in waiting],
+            online=self._certifier.trainers.online,
+            offers=enrollment.offers,
+            is_drawing=self._certifier.trainers.is_drawing,
+            is_closing=self._certifier.is_closing,
+        )
 
     def _trainers(self) -> Trainers:
         active = self._enrollment.active()
         online = self._sources.statuses
-        statuses = {wallet: online[peer] for peer, wallet in active.items() if peer in online}
-        current = [status for status in statuses.values() if status.launch == self._certifier.head.launch]
+        statuses = {wallet: online[peer] for peer, wallet in (active | self._candidates).items() if peer in online}
+        seated = [wallet for wallet in self._lottery.order(self._enrollment) if wallet in active.values()]
+        # A trainer without a seat must not delay a restart by claiming that it has a swarm.
+        claims = [online[peer] for peer in active if peer in online]
+        current = [status for status in claims if status.launch == self._certifier.head.launch]
         checked = self._status().steps
         closes_at = job_state(self._history, self._job_id).started_at + self._certifier.timing.application_seconds
         return Trainers(
-            active={wallet: self._enrollment.joined_in[wallet] for wallet in self._lottery.order(self._enrollment)},
+            active={wallet: self._enrollment.seated_in[wallet] for wallet in seated},
             online=frozenset(wallet for wallet, each in statuses.items() if each.activity is not PeerActivity.SERVING),
             has_swarm=any(each.activity is PeerActivity.TRAINING or each.steps > checked for each in current),
             slashed=self._enrollment.slashed,
@@ -431,7 +459,7 @@ class CommitteeMember:
 
     def _peers(self) -> frozenset[str]:
         trainers = self._enrollment.liable()
-        return trainers.union(committee_peers(self._client, self._job_id).values())
+        return trainers.union(self._candidates, committee_peers(self._client, self._job_id).values())
 
     def _status(self) -> JournalStatus:
         if self._position is None:

@@ -1,4 +1,4 @@
-"""Move a job's head as the `Certifier` decides: collect a quorum's signatures, and send them in one transaction."""
+"""Make the moves that `Certifier` and `SeatAllocator` decide on: collect a quorum's signatures, and send them."""
 
 import asyncio
 import contextlib
@@ -12,7 +12,7 @@ import msgspec
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
-from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
 from hydra_node.chain.contracts.moves import Move, move_digest, signer_of
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
@@ -25,8 +25,9 @@ from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import SignedStep, encode_segment, store_evidence
 from hydra_validator.audit.certifier import Certifier
 from hydra_validator.audit.replayer import work_of
+from hydra_validator.audit.seating import SeatAllocator
 from hydra_validator.audit.workbench import Workbench
-from hydra_validator.events import HeadCertified, HeadRestarted, ValidatorTopic
+from hydra_validator.events import HeadCertified, HeadRestarted, SeatsAssigned, ValidatorTopic
 
 ANSWER_SECONDS = 5.0
 MAX_NAMED_ONLINE = 1024
@@ -39,6 +40,15 @@ class _Proposal(msgspec.Struct, frozen=True):
     link: bytes
     certificate: Certificate | None = None
     launch: Launch | None = None
+    seating: Seating | None = None
+
+    @classmethod
+    def of(cls, link: bytes, move: Move) -> "_Proposal":
+        if isinstance(move, Certificate):
+            return cls(link, certificate=move)
+        if isinstance(move, Launch):
+            return cls(link, launch=move)
+        return cls(link, seating=move)
 
 
 class _Answer(msgspec.Struct, frozen=True):
@@ -56,19 +66,20 @@ class _NextMove:
         drafts: The certificates whose segments it has stored, by step.
         drafts_for: How many drafts each other member has asked for.
         also_online: The trainers that other members have named in their refusals.
-        due_at: The monotonic time of this member's turn to propose.
+        due_at: The monotonic time of this member's turn to propose each kind of move.
     """
 
     drafts: dict[int, Certificate] = field(default_factory=dict)
     drafts_for: Counter[str] = field(default_factory=Counter)
     also_online: set[str] = field(default_factory=set)
-    due_at: float | None = None
+    due_at: dict[type[Move], float] = field(default_factory=dict)
 
 
 class HeadMover:
-    """Proposes and signs one member's certificates and restarts."""
+    """Proposes and signs one member's certificates, restarts and seatings."""
 
-    def __init__(self, bench: Workbench, certifier: Certifier) -> None:
+    def __init__(self, bench: Workbench, certifier: Certifier, seats: SeatAllocator) -> None:
+        self._seats = seats
         self._bench = bench
         self._certifier = certifier
         self._job_id = bench.job_id
@@ -94,7 +105,11 @@ class HeadMover:
         self._certifier.on_checked(work_of(step.record), state_digest, time.monotonic())
 
     async def propose_if_due(self) -> None:
-        """Propose a restart or a certificate. Members wait their turn, so that usually only one pays the gas."""
+        """Propose a seating, a restart or a certificate, and send it if a quorum agrees."""
+        # Seats come first, so that a roster includes the newcomers. A disputed seating holds up no other move.
+        seating = self._seats.propose(self._next.also_online)
+        if seating is not None and await self._propose(self._certifier.head, self._next, seating):
+            return
         head = self._certifier.head
         prepared = self._next
         now = time.monotonic()
@@ -102,18 +117,24 @@ class HeadMover:
         if move is None:
             step = self._certifier.step_to_certify(now)
             move = None if step is None else await self._draft(step)
-        if move is None:
-            return
-        if prepared.due_at is None:
-            prepared.due_at = now + self._turn_seconds(head)
-        if now < prepared.due_at:
-            return
+        if move is not None:
+            await self._propose(head, prepared, move)
+
+    async def _propose(self, head: Head, prepared: _NextMove, move: Move) -> bool:
+        """Return whether a move now follows `head`. Members wait their turn, so that usually only one pays the gas."""
+        now = time.monotonic()
+        if now < prepared.due_at.setdefault(type(move), now + self._turn_seconds(head)):
+            return False
         try:
             signatures = await self._collect_signatures(head.link, move)
-            if signatures is not None and await self._watch.call(self._send, head.link, move, signatures):
+            if signatures is None:
+                return False
+            if await self._watch.call(self._send, head.link, move, signatures):
                 self._announce(head, move)
         except HydraError as error:
             self._bench.report(Notice(f"could not move the head: {error}", ValidatorTopic.MOVE_FAILED))
+            return False
+        return True
 
     @contextlib.contextmanager
     def answering(self) -> Iterator[None]:
@@ -132,7 +153,7 @@ class HeadMover:
             proposal = msgspec.msgpack.decode(message.body, type=_Proposal)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise MalformedFrameError(f"malformed proposal: {error}") from error
-        move = proposal.certificate or proposal.launch
+        move = proposal.certificate or proposal.launch or proposal.seating
         follows_head = proposal.link == self._certifier.head.link
         signature = b""
         if move is not None and follows_head and await self._endorses(wallets[peer], move):
@@ -141,6 +162,8 @@ class HeadMover:
         return Message(msgspec.msgpack.encode(_Answer(signature, online)))
 
     async def _endorses(self, proposer: str, move: Move) -> bool:
+        if isinstance(move, Seating):
+            return self._seats.endorses(move)
         if isinstance(move, Launch):
             return self._certifier.endorses(move, time.monotonic())
         if self._certifier.certifiable(move.step) is None:
@@ -176,8 +199,7 @@ class HeadMover:
         if digest != self._digest:
             self._digest = digest
             self._signatures = {self._client.address: self._client.sign_message(digest)}
-        proposal = _Proposal(link, certificate=move) if isinstance(move, Certificate) else _Proposal(link, launch=move)
-        body = msgspec.msgpack.encode(proposal)
+        body = msgspec.msgpack.encode(_Proposal.of(link, move))
         peers = committee_peers(self._client, self._job_id)
         requests = [self._ask(wallet, peer, body) for wallet, peer in peers.items() if wallet not in self._signatures]
         async with in_background(*requests) as tasks:
@@ -219,6 +241,8 @@ class HeadMover:
         try:
             if isinstance(move, Certificate):
                 self._client.training.certify(self._job_id, move, b"".join(signatures))
+            elif isinstance(move, Seating):
+                self._client.training.seat(self._job_id, move, b"".join(signatures))
             else:
                 self._client.training.restart(self._job_id, move, b"".join(signatures))
         except RevertedError:
@@ -236,6 +260,9 @@ class HeadMover:
         report = self._bench.report
         if isinstance(move, Certificate):
             report(HeadCertified(f"certified {move.step:,} of {self._bench.spec.steps:,} steps", steps=move.step))
+        elif isinstance(move, Seating):
+            text = f"assigned {len(move.trainers)} of {self._bench.spec.seats} seats"
+            report(SeatsAssigned(text, trainers=list(move.trainers)))
         else:
             text = f"launch {head.launch + 1} begins at step {head.step:,}"
             report(HeadRestarted(text, launch=head.launch + 1, roster=list(move.roster), expelled=list(move.expelled)))

@@ -64,6 +64,7 @@ _TEMPLATES = {
     "NotRevocable": "campaign {jobId} has no unused invitation {invitation}",
     "NotSponsor": "{caller} is not the job's sponsor",
     "NotTrainer": "{account} has not joined the job, has left it or is banned",
+    "NotWaiting": "{account} has not joined the job, or has been given a seat",
     "NothingToClaim": "{account} has nothing to claim: {claimed:down} of {cumulative:down} are paid",
     "OutOfRange": "{name} is {value}; this deployment allows {min} to {max}",
     "OutsideRevealWindow": "reveals are accepted from {commitEnd:time} to {revealEnd:time}",

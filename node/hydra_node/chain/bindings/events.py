@@ -204,6 +204,13 @@ class PeerBound(ContractEvent):
 
 
 @dataclass(frozen=True, slots=True)
+class Released(JobEvent):
+    role: Role
+    operator: str
+    amount: int
+
+
+@dataclass(frozen=True, slots=True)
 class Reported(ContractEvent):
     vote_id: int
     validator: str
@@ -263,6 +270,13 @@ class RoundSettled(JobEvent):
     vote_id: int
     result: structs.Result
     review: Review
+
+
+@dataclass(frozen=True, slots=True)
+class Seated(JobEvent):
+    trainers: list[str]
+    taken: list[bool]
+    link: bytes
 
 
 @dataclass(frozen=True, slots=True)

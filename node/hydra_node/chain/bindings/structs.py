@@ -87,6 +87,7 @@ class TrainingTerms:
     stake: int
     steps: int
     min_trainers: int
+    seats: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,8 +197,14 @@ class Submission:
 
 
 @dataclass(frozen=True, slots=True)
+class Seating:
+    trainers: list[str]
+
+
+@dataclass(frozen=True, slots=True)
 class Trainer:
     peer_key: bytes
     allocation: int
     left_at: int
     banned: bool
+    was_seated: bool

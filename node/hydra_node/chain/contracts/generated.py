@@ -326,6 +326,12 @@ class TrainingRegistry(Contract):
     def restart(self, job_id: int, launch: structs.Launch, signatures: bytes, *, key: str | None = None) -> Receipt:
         return self.send("restart", job_id, launch, signatures, key=key)
 
+    def seat(self, job_id: int, seating: structs.Seating, signatures: bytes, *, key: str | None = None) -> Receipt:
+        return self.send("seat", job_id, seating, signatures, key=key)
+
+    def stop_waiting(self, job_id: int, *, key: str | None = None) -> Receipt:
+        return self.send("stopWaiting", job_id, key=key)
+
     def terms(self, job_id: int) -> structs.TrainingTerms:
         return self.view("terms", job_id)
 

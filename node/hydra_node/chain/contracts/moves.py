@@ -1,8 +1,8 @@
 """The digests and signatures of a committee's moves, computed as `TrainingRegistry` does, without a request.
 
 A member signs `move_digest(...)` with `ChainClient.sign_message`. Whoever has collected a quorum sends the signatures,
-in ascending order of signer, to `certify` or `restart`. The digest then becomes the job's `link`, which the next
-move's digest covers. So two moves that follow the same link cannot both succeed.
+in ascending order of signer, to `certify`, `restart` or `seat`. The digest then becomes the job's `link`, which the
+next move's digest covers. So two moves that follow the same link cannot both succeed.
 """
 
 from enum import IntEnum
@@ -12,11 +12,11 @@ from eth_hash.auto import keccak
 
 from hydra_node.chain.abi.artifacts import load
 from hydra_node.chain.abi.codec import encode_params
-from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.wallet.signatures import SIGNATURE_BYTES, recover_signer
 
-Move = Certificate | Launch
+Move = Certificate | Launch | Seating
 
 _REGISTRY = "TrainingRegistry"
 _DIGEST_TYPES = ("uint256", "address", "uint256", "bytes32", "uint8", "bytes32")
@@ -29,6 +29,10 @@ class _Kind(IntEnum):
 
     CERTIFY = 0
     RESTART = 1
+    SEAT = 2
+
+
+_KINDS = {Certificate: _Kind.CERTIFY, Launch: _Kind.RESTART, Seating: _Kind.SEAT}
 
 
 def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) -> bytes:
@@ -37,7 +41,7 @@ def move_digest(deployment: Deployment, job_id: int, link: bytes, move: Move) ->
     Raises:
         HydraError: A field of the move does not fit its Solidity type.
     """
-    kind = _Kind.CERTIFY if isinstance(move, Certificate) else _Kind.RESTART
+    kind = _KINDS[type(move)]
     function = kind.name.lower()
     _, struct, _ = load(_REGISTRY).function(function)["inputs"]
     content = keccak(encode_params([struct], [move], function))

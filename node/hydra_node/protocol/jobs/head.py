@@ -1,7 +1,7 @@
 """A job's head: how far its committee has certified the training, and which launch continues from there.
 
 The committee moves the head in two ways, by certifying steps and by restarting (see docs/explanation/audit.md). This
-module reads those moves from the chain's events.
+module reads those moves from the chain's events. The third move, a seating, changes only the head's `link`.
 """
 
 from collections.abc import Sequence
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.bindings.events import Certified, Restarted
+from hydra_node.chain.bindings.events import Certified, Restarted, Seated
 from hydra_node.chain.bindings.structs import Certificate, Launch
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
@@ -106,17 +106,17 @@ def head_of(history: EventStore, job_id: int, before: ContractEvent | None = Non
     return history.fold(_HEAD, before=before, final=final, job_id=job_id)
 
 
-def _advance(head: Head, moves: Sequence[Certified | Restarted]) -> Head:
+def _advance(head: Head, moves: Sequence[Certified | Restarted | Seated]) -> Head:
     restarts = list(head.restarts)
     certifications = list(head.certifications)
     step = head.step
     for move in moves:
         if isinstance(move, Restarted):
             restarts.append(Restart(move.step, move.launch))
-        else:
+        elif isinstance(move, Certified):
             certifications.append(Certification(move.launch, step, move.certificate, move.signers))
             step = move.certificate.step
     return Head(tuple(restarts), tuple(certifications), moves[-1].link)
 
 
-_HEAD = Fold((Certified, Restarted), Head(), _advance)
+_HEAD = Fold((Certified, Restarted, Seated), Head(), _advance)

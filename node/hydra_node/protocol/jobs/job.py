@@ -106,10 +106,10 @@ def load_spec(
         )
     spec = parse_published(document, opened.terms.spec_hash)
     pin(ipfs, cid, MAX_SPEC_DAG_BYTES, tag, "spec")
-    if (spec.steps, spec.min_trainers) != (terms.steps, terms.min_trainers):
+    if (spec.steps, spec.min_trainers, spec.seats) != (terms.steps, terms.min_trainers, terms.seats):
         raise HydraError(
-            f"job {job_id}: the spec has {spec.steps} steps for {spec.min_trainers} or more trainers",
-            expected=f"the terms: {terms.steps} for {terms.min_trainers}",
+            f"job {job_id}: the spec has {spec.steps} steps for {spec.min_trainers} to {spec.seats} trainers",
+            expected=f"the terms: {terms.steps} for {terms.min_trainers} to {terms.seats}",
         )
     return spec, terms
 

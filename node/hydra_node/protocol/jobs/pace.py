@@ -33,6 +33,8 @@ class Clock(NamedTuple):
         link_speed: The bytes per second at which members fetch an accusation's evidence.
         delay_seconds: The longest that strangers can hold up a download from an honest peer.
         application_seconds: The time that trainers get to find and check a job before its first roster is drawn.
+        seat_seconds: How long an absent trainer keeps its seat, and how long an applicant waits for a free one before
+            it tries another job. It exceeds the beacon's lead, for which the applicant's lot must wait.
     """
 
     certify_seconds: float
@@ -41,6 +43,7 @@ class Clock(NamedTuple):
     link_speed: float
     delay_seconds: float = 0
     application_seconds: float = 0
+    seat_seconds: float = 30
 
 
 PUBLIC_CLOCK = Clock(
@@ -50,6 +53,7 @@ PUBLIC_CLOCK = Clock(
     link_speed=2.5e6,
     delay_seconds=30,
     application_seconds=90,
+    seat_seconds=420,
 )
 DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
 

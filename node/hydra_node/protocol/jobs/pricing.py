@@ -80,7 +80,7 @@ def price(
     for validator_fee in fees:
         sample_rate = rate or _sample_rate(reward - validator_fee, samples)
         trainer_stake = stake or _default_stake(spec, samples_per_s, market, sample_rate)
-        terms = TrainingTerms(sample_rate, trainer_stake, spec.steps, spec.min_trainers)
+        terms = TrainingTerms(sample_rate, trainer_stake, spec.steps, spec.min_trainers, spec.seats)
         overhead = estimate.audit_overhead(spec, terms, samples_per_s, market.validators)
         found = Price(terms, samples * sample_rate, validator_fee, overhead)
         if found.covers_audits:

@@ -1,12 +1,14 @@
 """How a trainer registers for a job on chain, and how its peers check that before they admit it.
 
-A trainer stakes, binds its peer key to its wallet, and joins; these calls block. Peers admit it if the key and the
-wallet name each other and the wallet is not banned.
+A trainer stakes, binds its peer key to its wallet, and joins; these calls block. It then waits until the committee
+gives it a seat, which allocates its stake. Peers admit it while it has the seat, if key and wallet name each other.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import Job
@@ -19,7 +21,11 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
+from hydra_node.protocol.jobs.head import head_of
 from hydra_node.system import terminal
+
+MAX_WASTED_OFFERS = 3
+"""How many seats an applicant may turn down in one job. Each offer costs a validator gas."""
 
 _DOMAIN = "peer-binding"
 
@@ -63,8 +69,11 @@ class JoinedTrainers:
     """Everyone who has joined a job, whether or not they may still work.
 
     Attributes:
-        wallets: The wallet of each trainer's peer, in the order in which they joined.
-        joined_in: The launch during which each wallet joined, with or without a valid binding; 0 before the first.
+        wallets: The wallet of each peer that has or had a seat, and whose stake is therefore allocated.
+        applicants: The wallet of each peer that has joined, but never had a seat.
+        seated_in: The launch during which each wallet last got a seat; 0 before the first.
+        unseated_at: The number of certified steps at which each wallet lost its seat, unless it has one again.
+        offers: How often the committee has given or offered a seat to each wallet.
         left: The wallets that have left since the work began. Their stake stays allocated.
         expelled: The wallets that the committee has convicted.
         slashed: The wallets whose stake a final round has taken.
@@ -72,7 +81,10 @@ class JoinedTrainers:
     """
 
     wallets: Mapping[str, str] = field(default_factory=dict)
-    joined_in: Mapping[str, int] = field(default_factory=dict)
+    applicants: Mapping[str, str] = field(default_factory=dict)
+    seated_in: Mapping[str, int] = field(default_factory=dict)
+    unseated_at: Mapping[str, int] = field(default_factory=dict)
+    offers: Mapping[str, int] = field(default_factory=dict)
     left: frozenset[str] = frozenset()
     expelled: frozenset[str] = frozenset()
     slashed: frozenset[str] = frozenset()
@@ -84,9 +96,26 @@ class JoinedTrainers:
         return self.expelled | self.slashed
 
     def active(self) -> dict[str, str]:
-        """Return the part of `wallets` that may work."""
-        inactive = self.barred | self.left
+        """Return the part of `wallets` that has a seat, and so may work."""
+        inactive = self.barred.union(self.left, self.unseated_at)
         return {peer: wallet for peer, wallet in self.wallets.items() if wallet not in inactive}
+
+    def waiting(self) -> dict[str, str]:
+        """Return the wallet of each peer that waits for its first seat, or has lost one and may get another."""
+        unseated = self.unseated_at.keys() - self.barred - self.left
+        returning = {peer: wallet for peer, wallet in self.wallets.items() if wallet in unseated}
+        new = {peer: wallet for peer, wallet in self.applicants.items() if not self.has_wasted_offers(wallet)}
+        return new | returning
+
+    def has_wasted_offers(self, wallet: str) -> bool:
+        """Return whether a wallet has turned down so many seats that it is offered no more."""
+        return wallet not in self.seated_in and self.offers.get(wallet, 0) >= MAX_WASTED_OFFERS
+
+    def workers_of(self, step: int, lead_steps: int) -> frozenset[str]:
+        """Return the liable peers that may appear in a step, if swarms work at most `lead_steps` ahead of the head."""
+        # Whoever loses its seat may have worked that far ahead, and to refuse those steps would void everybody's work.
+        long_gone = [wallet for wallet, head_step in self.unseated_at.items() if step > head_step + lead_steps]
+        return self.liable().difference(self.peers(long_gone))
 
     def liable(self) -> frozenset[str]:
         """Return the peers whose signatures are backed by stake that they have not forfeited yet."""
@@ -98,21 +127,50 @@ class JoinedTrainers:
         return tuple(peer_of[wallet] for wallet in wallets if wallet in peer_of)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Enrolling:
-    """An enrollment, with what it takes to continue it: the current launch, and each wallet's validly bound peer."""
+    """What it takes to continue an `enrollment`: the current `launch`, and each wallet's validly bound peer in `peers`.
 
-    enrollment: JoinedTrainers
-    launch: int
-    peers: Mapping[str, PeerId]
+    The other fields are mutable forms of those in `JoinedTrainers`. Threads share a state, so only a `copy` may change.
+    """
+
+    enrollment: JoinedTrainers = field(default_factory=JoinedTrainers)
+    launch: int = 0
+    peers: dict[str, PeerId] = field(default_factory=dict)
+    seated_in: dict[str, int] = field(default_factory=dict)
+    unseated_at: dict[str, int] = field(default_factory=dict)
+    offers: Counter[str] = field(default_factory=Counter)
+
+    def copy(self) -> "_Enrolling":
+        tables = (self.peers.copy(), self.seated_in.copy(), self.unseated_at.copy(), self.offers.copy())
+        return _Enrolling(self.enrollment, self.launch, *tables)
+
+    def reseat(self, event: events.Seated, head_step: int) -> None:
+        before = self.seated_in.keys() - self.unseated_at.keys()
+        after = [wallet for wallet, is_taken in zip(event.trainers, event.taken, strict=True) if is_taken]
+        self.offers.update(set(event.trainers) - before)
+        self.unseated_at.update(dict.fromkeys(before.difference(after), head_step))
+        for wallet in after:
+            if wallet not in before:
+                self.seated_in[wallet] = self.launch
+                self.unseated_at.pop(wallet, None)
+
+    def forget(self, wallet: str) -> None:
+        self.peers.pop(wallet, None)
+        self.seated_in.pop(wallet, None)
+        self.unseated_at.pop(wallet, None)
+
+    def by_peer(self, wallets: Iterable[str]) -> dict[str, str]:
+        found: dict[str, str] = {}
+        for wallet in filter(self.peers.__contains__, wallets):
+            found.setdefault(self.peers[wallet], wallet)  # a key that several wallets have bound works for the first
+        return found
 
 
 def _enroll(
-    state: _Enrolling, new: Sequence[ContractEvent], history: EventStore, chain_id: int, registry: str
+    previous: _Enrolling, new: Sequence[ContractEvent], history: EventStore, chain_id: int, registry: str
 ) -> _Enrolling:
-    launch = state.launch
-    peers = dict(state.peers)
-    joined_in = dict(state.enrollment.joined_in)
+    state = previous.copy()
     first_joins = dict(state.enrollment.first_joins)
     left = set(state.enrollment.left)
     expelled = set(state.enrollment.expelled)
@@ -123,38 +181,43 @@ def _enroll(
             case events.TrainerJoined():
                 joins[event.trainer] = event
                 first_joins.setdefault(event.trainer, event)
-                joined_in[event.trainer] = launch
+            case events.Seated():
+                state.reseat(event, head_of(history, event.job_id, before=event).step)
             case events.Restarted():
-                launch = event.number
+                state.launch = event.number
                 expelled.update(event.launch.expelled)
-            case events.TrainerLeft() if launch:
+            case events.TrainerLeft() if state.launch and event.trainer in state.seated_in:
                 left.add(event.trainer)
-            case events.TrainerLeft():  # before the work begins, the wallet may join again, with any key
+            case events.TrainerLeft():  # it has never worked, so it may join again, with any key
                 joins.pop(event.trainer, None)
-                joined_in.pop(event.trainer, None)
-                peers.pop(event.trainer, None)
+                state.forget(event.trainer)
             case events.TrainerBanned():
                 slashed.add(event.trainer)
 
-    # Signatures come last, so that only a join that still locks stake costs a verification.
+    # Signatures come last, so that only a join that still stands costs a verification.
     for wallet, joined in joins.items():
         peer = history.fold(_BOUND_PEER, chain_id, registry, before=joined, wallet=wallet)
         if peer:
-            peers[wallet] = peer
+            state.peers[wallet] = peer
 
-    wallets: dict[str, str] = {}
-    for wallet, peer in peers.items():
-        wallets.setdefault(peer, wallet)  # a key that has signed for several wallets works for the first
-    return _Enrolling(
-        JoinedTrainers(wallets, joined_in, frozenset(left), frozenset(expelled), frozenset(slashed), first_joins),
-        launch,
-        peers,
+    wallets = state.by_peer(state.seated_in)
+    state.enrollment = JoinedTrainers(
+        wallets=wallets,
+        applicants={peer: wallet for peer, wallet in state.by_peer(state.peers).items() if peer not in wallets},
+        seated_in=state.seated_in,
+        unseated_at=state.unseated_at,
+        offers=state.offers,
+        left=frozenset(left),
+        expelled=frozenset(expelled),
+        slashed=frozenset(slashed),
+        first_joins=first_joins,
     )
+    return state
 
 
 _ENROLLMENT = Fold(
-    (events.TrainerJoined, events.TrainerLeft, events.TrainerBanned, events.Restarted),
-    _Enrolling(JoinedTrainers(), 0, {}),
+    (events.TrainerJoined, events.TrainerLeft, events.TrainerBanned, events.Seated, events.Restarted),
+    _Enrolling(),
     _enroll,
 )
 
@@ -222,6 +285,11 @@ def has_joined(client: ChainClient, job_id: int) -> bool:
     return any(client.training.trainer(job_id, client.address).peer_key)
 
 
+def was_seated(client: ChainClient, job_id: int) -> bool:
+    """Return whether this wallet has or had a seat in a job, which allocates its stake until the job ends."""
+    return client.training.trainer(job_id, client.address).was_seated
+
+
 def closing_seconds(duration: int, window: int) -> int:
     """Return how long before a job's deadline trainers stop, so that the committee can certify their last steps.
 
@@ -255,10 +323,15 @@ def require_open(client: ChainClient, job_id: int) -> None:
 
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> None:
-    """Bind the peer and allocate stake to the job, unless this wallet has joined it. Raises RegistrationError."""
+    """Bind the peer and apply for a seat, unless this wallet has joined the job. Raises RegistrationError."""
     entry = client.training.trainer(job_id, client.address)
     if entry.banned:
         raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
+    if enrollment_of(client, job_id).has_wasted_offers(client.address):
+        raise RegistrationError(
+            f"the wallet {client.address} has turned down {MAX_WASTED_OFFERS} seats in job {job_id}",
+            remedy="join another job",
+        )
     if not any(entry.peer_key):
         require_open(client, job_id)
         require_stake(client, job_id)
@@ -271,8 +344,23 @@ def join(client: ChainClient, identity: Identity, job_id: int) -> None:
         )
 
 
+def stop_waiting(client: ChainClient, job_id: int) -> bool:
+    """Leave a job in which this wallet has never had a seat; return whether it did."""
+    if not has_joined(client, job_id) or was_seated(client, job_id):
+        return False
+    try:
+        client.training.stop_waiting(job_id)
+    except RevertedError:
+        if not was_seated(client, job_id):
+            raise
+        return False  # the committee was faster
+    return True
+
+
 def leave_if_unused(client: ChainClient, job_id: int) -> bool:
-    """Leave a job in which work has not begun, which releases the stake; return whether it did."""
+    """Leave a job if no stake stays allocated afterward, and return whether it did."""
+    if stop_waiting(client, job_id):
+        return True
     if not client.training.trainer(job_id, client.address).allocation or client.escrow.job(job_id).has_work:
         return False
     client.training.leave(job_id)
@@ -280,7 +368,8 @@ def leave_if_unused(client: ChainClient, job_id: int) -> bool:
 
 
 def leave(client: ChainClient, job_id: int) -> None:
-    """Leave a job for good, unless this wallet has. Once work has begun, its stake is released only at the end."""
+    """Leave a job, unless this wallet has. Once it may have worked, that is final, and its stake stays to the end."""
+    stop_waiting(client, job_id)
     entry = client.training.trainer(job_id, client.address)
     if entry.allocation and not entry.left_at:
         client.training.leave(job_id)

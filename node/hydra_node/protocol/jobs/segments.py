@@ -100,7 +100,7 @@ def check_signed(step: SignedStep, swarms: Collection[bytes], trainers: Collecti
         raise InvalidStepError(f"step {record.step} belongs to another job or launch")
     # The names in `ranges` become part of the state, whose size must stay bounded.
     if not all(peer in trainers for peer in (*record.contributors, *record.shards, *record.ranges)):
-        raise InvalidStepError(f"step {record.step} names a peer without stake in the job")
+        raise InvalidStepError(f"step {record.step} names a peer without stake or without a seat in the job")
     if not record.state_digest or records.validly_signed(record, Verifier().verify) != set(record.contributors):
         raise InvalidStepError(f"step {record.step} lacks a contributor's signature")
     # With chunks left out, an owner's signature of its shard would pass for one of a longer shard.

@@ -336,7 +336,7 @@ def _fetch_failure(client: ChainClient, jobs: Sequence[int]) -> str:
 def leave_job(session: Session, number: int) -> None:
     """Leave a job as a trainer, once the user has agreed."""
     client = session.signer
-    session.confirm(f"Leave job {number}? If training has begun, you cannot rejoin.")
+    session.confirm(f"Leave job {number}? If you have had a seat and training has begun, you cannot rejoin.")
     client.training.leave(number)
     when = "once the job has ended" if client.training.trainer(number, client.address).allocation else "now"
     session.report(Notice(f"left job {number}; you can unstake {when}", Topic.LEFT, job=number))

@@ -13,6 +13,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.accusation_outcome import outcome_of
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
+from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
 from hydra_node.roles.participant.escrow import EscrowStatus, escrow_fields
 from hydra_node.session.node import WalletNode
@@ -27,7 +28,10 @@ class JobStatus(EscrowStatus):
         launch: How often the committee has started the training.
         roster: The wallets that the current launch takes in.
         named_trainers: The only wallets that may join a closed job, or None if the job is open.
-        trainers: The wallets that have joined.
+        trainers: The wallets that have or had a seat.
+        seats: The most trainers that work at one time.
+        seated: The wallets that have a seat.
+        waiting: The wallets that wait for a seat. They need not be online.
         spec: What is trained and how, or None if no peer provides it.
         pay: Each trainer's `account` and `samples` in the latest final round, with an `explanation`.
     """
@@ -44,6 +48,9 @@ class JobStatus(EscrowStatus):
     settled_rounds: int
     named_trainers: list[str] | None
     trainers: list[str]
+    seats: int
+    seated: list[str]
+    waiting: list[str]
     spec: TrainingSpec | None
     pay: list[dict[str, object]]
 
@@ -68,7 +75,8 @@ def job_status(session: Session, number: int) -> JobStatus:
     head = head_of(client.history, number)
     accusations = client.history.find(Accused, job_id=number)
     (opened,) = client.history.find(TrainingOpened, job_id=number)
-    trainers = list(enrollment_of(client, number).joined_in)
+    trainers = list(enrollment_of(client, number).seated_in)
+    occupancy = occupancy_of(client, number)
 
     async def fetch(_report: Listener) -> tuple[TrainingSpec | None, list[dict[str, object]]]:
         async with WalletNode(session).ephemeral(client) as host:
@@ -90,6 +98,9 @@ def job_status(session: Session, number: int) -> JobStatus:
         settled_rounds=len(client.history.find(RoundSettled, job_id=number)),
         named_trainers=list(opened.trainers) or None,
         trainers=trainers,
+        seats=occupancy.seats,
+        seated=list(occupancy.seated),
+        waiting=list(occupancy.waiting),
         spec=spec,
         pay=pay,
     )

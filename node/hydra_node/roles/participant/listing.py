@@ -11,6 +11,8 @@ from hydra_node.chain.contracts.projection import projection_of
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.events import Busy
+from hydra_node.protocol.jobs.registration import seconds_left
+from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.filesystem import private_directory, write_private
@@ -76,6 +78,8 @@ def summaries(session: Session, *kinds: Kind) -> list[Summary]:
         kind = job.kind.name.lower()
         state = job.state.name.lower()
         phase = str(phase_of(projection, now, number))
+        if job.kind == Kind.TRAINING and job.started_at and seconds_left(job, now):
+            phase += f"; {occupancy_of(client, number)}"
         ledger = client.escrow.ledger(number)
         paid = ledger.total + ledger.fee_spent
         found.append(

@@ -27,6 +27,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.protocol.jobs.seats import occupancy_of
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples
 from hydra_node.protocol.settlements import InvalidSettlementError, Penalty, TrainerStatement
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
@@ -161,34 +162,38 @@ class JobEarnings:
                 claim(self._client, tree, self._client.address)
 
 
-FORMATION_SECONDS = 600.0  # how long a following trainer waits for a job's other trainers, and for their lots
+FORMATION_SECONDS = 900.0  # how long a following trainer waits for a job's other trainers, and for their lots
 STALL_SECONDS = 3600.0  # how long a following trainer waits once work has begun, when leaving is final
 STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
 
 
 class Trainer:
-    """Takes part in the job that a `JobFinder` has chosen. See `train` for the other arguments.
+    """Takes part in the job that a `JobFinder` has chosen, with that finder's peer, wallet and options.
 
     Attributes:
         idle: Set once the trainer only awaits its pay, so that the machine is free for another job.
     """
 
-    def __init__(
-        self, host: Host, client: ChainClient, options: TrainerOptions, report: Listener, chosen: ChosenJob
-    ) -> None:
+    def __init__(self, finder: JobFinder, chosen: ChosenJob) -> None:
         self.job = chosen.job
         self.idle = asyncio.Event()
-        self._host = host
-        self._client = client
-        self._options = options
+        self._finder = finder
+        self._host = host = finder.host
+        self._client = client = finder.client
+        self._options = options = finder.options
         self._job_id = chosen.job.job_id
         self._samples_per_s = chosen.samples_per_s
         self._fault = chosen.fault
-        self._monitor = JobMonitor(client, self._job_id, report)
+        self._monitor = JobMonitor(client, self._job_id, finder.report)
         self._report = self._monitor.report
         self._session = TrainingSession(host, self._monitor, chosen, options)
         self._earnings = JobEarnings(host, self._monitor)
+
+    @property
+    def has_moved_on(self) -> bool:
+        """Whether `run` has ended early, because this job has no seat for the trainer and another job does."""
+        return self._session.gave_up is GaveUp.NO_SEAT
 
     async def run(self) -> None:
         """Join, train and claim. Safe to cancel or kill at any time: a new trainer resumes from the chain.
@@ -201,7 +206,7 @@ class Trainer:
         bind_context(job=self._job_id)
         session = self._session
 
-        # Join. From now on, this wallet's stake backs everything that its peer signs.
+        # Join. Once the committee has given it a seat, this wallet's stake backs everything that its peer signs.
         async with self._joined(), self._online():
             while await self._wait_until_available():
                 async with self._computing():
@@ -212,6 +217,12 @@ class Trainer:
                         # The signed step goes into the journal, from which validators fetch and certify it.
                         await session.train()
                         await session.back_off_if_unpaid()
+            if self.has_moved_on:
+                # If a seat has come after all, the finder returns to this job. The node's duties claim earlier pay.
+                await self._monitor.retry(
+                    lambda: asyncio.to_thread(registration.stop_waiting, self._client, self._job_id)
+                )
+                return
             await self._stop_working()
             await self._monitor.until_ended()
 
@@ -244,7 +255,7 @@ class Trainer:
             await lifecycle.wait_for(client, self._job_id, lambda job: job.started_at, "it started")
 
         name = display_name(Kind.TRAINING, self._job_id, job_title(spec))
-        if await asyncio.to_thread(registration.has_joined, client, self._job_id):
+        if await asyncio.to_thread(registration.was_seated, client, self._job_id):
             text = f"rejoined {name}; resuming training"
         else:
             text = f"joined {name}; training starts with at least {pluralize(spec.min_trainers, 'trainer')}"
@@ -281,9 +292,12 @@ class Trainer:
 
     @contextlib.asynccontextmanager
     async def _computing(self) -> AsyncIterator[None]:
-        """Keep the model in memory and watch for a stall while the context is active."""
+        """Keep the model in memory and watch the seat and the pay while the context is active."""
         try:
-            async with in_background(self._give_up_if_stalled()), self._session.loaded(self._options.worker):
+            async with (
+                in_background(self._give_up_if_stalled(), self._watch_seat()),
+                self._session.loaded(self._options.worker),
+            ):
                 yield
         except JOB_FAULTS as error:
             await self._drop(str(error))
@@ -296,6 +310,34 @@ class Trainer:
         await asyncio.to_thread(DroppedJobs(self._options.folder, self._client).add, self._job_id, reason)
         self._report(Notice(f"dropped job {self._job_id}: {reason}", Topic.JOB_FAILED))
 
+    async def _watch_seat(self) -> None:
+        """Report when this trainer gets or loses its seat. While it has none, look for one in another job."""
+        session = self._session
+        monitor = self._monitor
+        job_id = self._job_id
+        while True:
+            await monitor.until(lambda: session.awaits_seat)
+            had_seat = self._client.address in monitor.enrollment.seated_in
+            if had_seat:
+                text = "validators found this trainer idle; earlier work is still paid, and it waits for a seat again"
+            else:
+                text = "waiting for a seat, with no stake locked"
+            self._report(Notice(f"job {job_id}: {text} ({occupancy_of(self._client, job_id)})", Topic.AWAITING_SEAT))
+
+            # A trainer that was started for one job stays with the job that owes it pay.
+            may_move = self._options.follow or (self._options.job_id is None and not had_seat)
+            decided = monitor.until(lambda: not session.awaits_seat)
+            if not may_move:
+                await decided
+            elif other := await race(decided, monitor.retry(lambda: self._finder.until_seat_elsewhere(self.job))):
+                self._report(Notice(f"job {job_id} gave this trainer no seat; job {other} has one", Topic.MOVED_ON))
+                session.gave_up = GaveUp.NO_SEAT
+                return
+
+            if self._host.peer_id in monitor.active:
+                self._finder.search.reset()
+                self._report(Notice(f"job {job_id}: got a seat ({occupancy_of(self._client, job_id)})", Topic.SEATED))
+
     async def _give_up_if_stalled(self) -> None:
         """Stop once the job has paid next to nothing for a while, unless the operator has chosen to stay."""
         spec = self.job.spec
@@ -303,10 +345,14 @@ class Trainer:
         while self._options.follow:
             credited = self._session.credited
             had_begun = self._has_begun()
+            was_waiting = self._session.awaits_seat
             seconds = STALL_SECONDS + 10 * step_seconds if had_begun else self._formation_seconds()
             # Windows' clock runs on while the computer sleeps. A night then counts as one part, and not as a stall.
             for _ in range(STALL_PARTS):
                 await asyncio.sleep(seconds / STALL_PARTS)
+                was_waiting |= self._session.awaits_seat
+            if had_begun and was_waiting:
+                continue  # a trainer without a seat earns nothing, however well the job runs
             hourly_pay = (self._session.credited - credited) * self.job.terms.rate_per_sample * 3600 / seconds
             is_unpaid = hourly_pay < MIN_UTILIZATION * self._options.least_hourly_pay(self._client.currency)
             if is_unpaid and self._has_begun() == had_begun:
@@ -331,7 +377,7 @@ class Trainer:
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
                 cause = "too few trainers joined" if is_stalled else "the job was dropped"
-                raise registration.RegistrationError(f"{cause}, so this trainer left; its stake is unallocated again")
+                raise registration.RegistrationError(f"{cause}, so this trainer left; no stake stays locked")
             fate = "has stalled" if is_stalled else "was dropped"
             text = f"left job {job_id}, which {fate}; earlier work is still paid, and the stake returns when it ends"
             self._report(Notice(text, Topic.LEFT))
@@ -339,15 +385,18 @@ class Trainer:
             text = f"job {job_id}: validators found a false step by this trainer and expelled it"
             self._report(Notice(f"{text}; check this machine with: hydra-node doctor", Topic.EXPELLED))
         text = f"job {job_id}: pay follows once validators have confirmed it; see: hydra-node job show {job_id}"
+        if self._host.peer_id in self._monitor.enrollment.applicants:
+            text = f"job {job_id} has no work left, and this trainer got no seat; none of its stake was locked"
         self._report(Notice(text, Topic.AWAITING_SETTLEMENT))
         self.idle.set()
 
     async def _say_goodbye(self) -> None:
-        """After an interruption, leave a job that has not begun. Otherwise hand over, and say how to resume."""
+        """After an interruption, leave a job that is still unused. Otherwise hand over, and say how to resume."""
         job_id = self._job_id
+        is_unused = not self._has_begun() or self._host.peer_id in self._monitor.enrollment.applicants
         try:
-            if not self._has_begun() and await asyncio.to_thread(registration.leave_if_unused, self._client, job_id):
-                self._report(Notice(f"left job {job_id} before it began; the stake is unallocated again", Topic.LEFT))
+            if is_unused and await asyncio.to_thread(registration.leave_if_unused, self._client, job_id):
+                self._report(Notice(f"left job {job_id} before working on it; no stake stays locked", Topic.LEFT))
                 return
         except (HydraError, OSError) as error:
             self._report(Notice(f"could not leave job {job_id}: {error}", Topic.LEAVE_FAILED))
@@ -393,9 +442,12 @@ async def train(
         HydraError: The job is invalid, or unsuitable for this machine or wallet. A follower only reports that.
     """
     finder = JobFinder(host, client, options, report, attend)
-    if not options.follow:
-        await Trainer(host, client, options, report, await finder.next_job()).run()
-        return
+    while not options.follow:
+        trainer = Trainer(finder, await finder.next_job())
+        await trainer.run()
+        if not trainer.has_moved_on:
+            return
+        finder.release(trainer.job.job_id)
     bans = asyncio.Queue[BannedError]()
 
     async def finish(trainer: Trainer) -> None:
@@ -415,7 +467,7 @@ async def train(
             found: ChosenJob | BannedError = await race(bans.get(), finder.next_job())
             if isinstance(found, BannedError):
                 break
-            trainer = Trainer(host, client, options, report, found)
+            trainer = Trainer(finder, found)
             working = group.create_task(finish(trainer))
             try:
                 await trainer.idle.wait()

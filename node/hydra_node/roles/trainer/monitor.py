@@ -28,7 +28,8 @@ class JobMonitor:
     Attributes:
         head: The committee's certificates and restarts so far.
         enrollment: Everyone who joined.
-        active: The wallets of the trainers that may work, by peer.
+        active: The wallets of the trainers that have a seat, by peer.
+        waiting: The wallets of the trainers that wait for a seat, by peer.
         admitted: The active peers that the current launch admits.
         validators: The peers of the committee.
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
@@ -40,6 +41,7 @@ class JobMonitor:
         self.head = Head()
         self.enrollment = JoinedTrainers()
         self.active: dict[str, str] = {}
+        self.waiting: dict[str, str] = {}
         self.admitted: frozenset[str] = frozenset()
         self.validators: frozenset[str] = frozenset()
         self.is_closed = False
@@ -86,6 +88,7 @@ class JobMonitor:
         self.head = head_of(history, self.job_id)
         self.enrollment = enrollment_of(self.client, self.job_id)
         self.active = self.enrollment.active()
+        self.waiting = self.enrollment.waiting()
         self.admitted = frozenset(peer for peer, wallet in self.active.items() if self.head.is_open_to(wallet))
         self.validators = frozenset(committee_peers(self.client, self.job_id).values())
         self.is_closed = not seconds_left(lifecycle.job_state(history, self.job_id), now)

@@ -35,7 +35,7 @@ class TrainerOptions:
 
     Attributes:
         folder: Directory for journals, checkpoints and metrics, with one subdirectory per job.
-        job_id: Job to train. None resumes an unfinished job, else takes the newest open one, else waits for one.
+        job_id: Job to train. None resumes an unfinished job, else applies where trainers are most needed.
         stake: Unallocated stake to reach before joining, in wei; 0 leaves the stake unchanged.
         min_pay: Without a `job_id`, skip jobs that pay less per hour of computation, in wei. Default: 0.1 tokens.
         worker: Device, threads, CPU limit and memory limit. If it is replaced, a running trainer reloads its model.

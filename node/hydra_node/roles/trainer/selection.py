@@ -7,6 +7,7 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import NamedTuple, NoReturn
 
 from rich.filesize import decimal
@@ -29,14 +30,16 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import race
-from hydra_node.protocol.jobs import registration
+from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import trainer_disk_bytes
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin, pin_inputs
 from hydra_node.protocol.jobs.registration import RegistrationError
+from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
+from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system.allocator import release_freed_memory
@@ -57,7 +60,7 @@ class ChosenJob(NamedTuple):
         job: The job's spec and terms.
         samples_per_s: This machine's speed, within its CPU limit.
         sandbox: The sandbox that has reproduced the job's first gradient. The trainer must close it.
-        fault: If not empty, why the job is dropped. This wallet has joined it earlier, and must leave and claim.
+        fault: If not empty, why the job is dropped. This wallet has had a seat in it, and must leave and claim.
     """
 
     job: StoredJob
@@ -92,6 +95,51 @@ class JobFinder:
             return await race(self._wait_for_job(), self._prefetch())
         finally:
             self._take_spare().close()
+
+    async def until_seat_elsewhere(self, job: StoredJob) -> int:
+        """Wait until it is time to give up on a seat in `job`, and return another job that has a free one.
+
+        Cancel this once the trainer is seated. Another task must keep the chain's history current.
+        """
+        client = self.client
+        clock = pace.clock_of(client.deployment.chain_id)
+        patience = self.search.patience(clock)
+        duration = job_state(client.history, job.job_id).duration
+        move_at = time.monotonic() + pace.application_seconds(job.spec, clock, duration) + patience
+        while True:
+            await asyncio.sleep(FULL_JOB_PATIENCE * patience)
+            if occupancy_of(client, job.job_id).is_full or time.monotonic() >= move_at:
+                vacancies = await asyncio.to_thread(self._vacancies)
+                if vacancies:
+                    break
+        self.search.move_on(job.job_id)
+        best = self.search.rank(vacancies)[0]
+        self.retry_at.pop(best, None)  # or an earlier failure would put it behind the job that gave no seat
+        return best
+
+    @cached_property
+    def search(self) -> SeatSearch:
+        """This wallet's search for a seat."""
+        return SeatSearch(self.client.address)
+
+    def _vacancies(self) -> dict[int, Occupancy]:
+        """Return the other jobs that have work and a free seat, and that this wallet could try now. Blocking."""
+        client = self.client
+        untaken = set(_training_jobs(client, State.ACTIVE)) - self._taken
+        due = {each: occupancy_of(client, each) for each in untaken if self.retry_at.get(each, 0) <= time.monotonic()}
+        return {job_id: each for job_id, each in due.items() if self._could_work_in(job_id, each)}
+
+    def _could_work_in(self, job_id: int, occupancy: Occupancy) -> bool:
+        client = self.client
+        wallet = client.address
+        if occupancy.is_full and wallet not in occupancy.seated:
+            return False
+        if not registration.seconds_left(job_state(client.history, job_id), chain_time(client.rpc)):
+            return False
+        if wallet in registration.enrollment_of(client, job_id).seated_in:  # its stake is still allocated there
+            return wallet in (*occupancy.seated, *occupancy.waiting)
+        stake = max(free_stake(client.history, wallet), self.options.planned_stake(client))
+        return stake >= client.training.terms(job_id).stake
 
     def release(self, job_id: int) -> None:
         """Note that a job is no longer in progress."""
@@ -140,7 +188,7 @@ class JobFinder:
     async def _first_suitable(self) -> ChosenJob | None:
         """Try the open jobs, the skipped ones last, so that a broken job cannot starve the others."""
         await asyncio.to_thread(self.client.history.refresh)
-        jobs = await asyncio.to_thread(open_jobs, self.client, self.host.identity)
+        jobs = await asyncio.to_thread(open_jobs, self.client, self.host.identity, self.search)
         for job_id in sorted(jobs, key=lambda each: self.retry_at.get(each, 0)):
             started = time.monotonic()
             if job_id in self._taken or self.retry_at.get(job_id, 0) > started:
@@ -165,7 +213,7 @@ class JobFinder:
         self.attend(self._taken)
         spec, terms = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
         job = StoredJob(job_id, spec, terms)
-        is_new = not await asyncio.to_thread(registration.has_joined, self.client, job_id)
+        is_new = not await asyncio.to_thread(registration.was_seated, self.client, job_id)
         dropped = DroppedJobs(self.options.folder, self.client)
         if is_new and self.options.job_id is not None:
             await asyncio.to_thread(dropped.discard, job_id)
@@ -274,23 +322,29 @@ def _training_jobs(client: ChainClient, state: State) -> list[int]:
     return [job_id for job_id in admitting if job_state(history, job_id).state == state]
 
 
-def open_jobs(client: ChainClient, identity: Identity) -> list[int]:
+def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> list[int]:
     """Return the active jobs that have work or pay for this wallet. Blocking.
 
-    Jobs that this peer has in progress come first, because their quorum may depend on it; then newest first.
+    Jobs that this peer has in progress come first, because their quorum may depend on it; then those in which it
+    could get a seat, as `search` ranks them; then those that only have pay.
     """
     in_progress = []
-    others = []
+    unseated = {}
+    finished = []
     for job_id in reversed(_training_jobs(client, State.ACTIVE)):
         entry = client.training.trainer(job_id, client.address)
         if entry.banned:
             continue
         has_steps_left = head_of(client.history, job_id).step < client.training.terms(job_id).steps
-        if has_steps_left and entry.peer_key == identity.public_key:
+        occupancy = occupancy_of(client, job_id)
+        if not has_steps_left:
+            if entry.was_seated:
+                finished.append(job_id)
+        elif entry.was_seated and entry.peer_key == identity.public_key and client.address not in occupancy.waiting:
             in_progress.append(job_id)
-        elif has_steps_left or any(entry.peer_key):
-            others.append(job_id)
-    return in_progress + others
+        else:
+            unseated[job_id] = occupancy
+    return in_progress + search.rank(unseated) + finished
 
 
 def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:

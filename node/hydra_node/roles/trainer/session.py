@@ -62,6 +62,7 @@ class GaveUp(Enum):
 
     STALLED = auto()
     DROPPED = auto()
+    NO_SEAT = auto()
 
 
 @dataclass
@@ -73,6 +74,7 @@ class _Participation:
         steps: The number of steps that the journal reaches.
         is_founding: Whether this trainer is among the swarm's first members, who must bring the state.
         has_successors: Whether the swarm went on without this trainer. It is set when `swarm` is released.
+        was_ejected: Whether the swarm has ended this participation. The trainer may have a seat again by now.
         checkpoint: The state at the head with its place in the log, until the swarm takes it over.
         state_digest: The digest of the workload's state, if that is the launch's first.
         records: The digest of each uncertified step.
@@ -84,6 +86,7 @@ class _Participation:
     is_founding: bool = False
     is_active: bool = False
     has_successors: bool = False
+    was_ejected: bool = False
     checkpoint: bytearray | None = None
     state_digest: bytes = b""
     swarm: Collective | None = None
@@ -125,6 +128,11 @@ class TrainingSession:
     def wants_work(self) -> bool:
         """Whether the job has uncertified steps that this trainer would work on."""
         return self._has_work() and self.gave_up is None
+
+    @property
+    def awaits_seat(self) -> bool:
+        """Whether this trainer has not been given a seat yet, or has lost it."""
+        return self._host.peer_id in self._monitor.waiting
 
     @property
     def may_train(self) -> bool:
@@ -268,14 +276,15 @@ class TrainingSession:
         return head.is_due(step, self._segment_steps) and not pace.is_lead_too_long(self._part.committed_at, head.step)
 
     def _should_stop(self) -> bool:
-        return self._is_superseded() or self._is_left_out() or not self.may_train
+        return self._part.was_ejected or self._is_superseded() or self._is_left_out() or not self.may_train
 
     def _is_superseded(self) -> bool:
-        return not self._has_work() or self._has_restarted() or self._is_on_rival_branch()
+        return not self._has_work() or self.awaits_seat or self._has_restarted() or self._is_on_rival_branch()
 
     def _has_work(self) -> bool:
         monitor = self._monitor
-        return not monitor.is_closed and self._host.peer_id in monitor.active and monitor.head.step < self._spec.steps
+        is_enrolled = self._host.peer_id in monitor.active or self.awaits_seat
+        return not monitor.is_closed and is_enrolled and monitor.head.step < self._spec.steps
 
     def _has_successors(self) -> bool:
         swarm = self._part.swarm
@@ -345,8 +354,10 @@ class TrainingSession:
             has_state=bool(part.state_digest),
         )
         part.checkpoint = None  # it is several times the model's size
-        with contextlib.suppress(EjectedError):  # the monitor sees the reason too, and ends this launch
+        try:
             await running
+        except EjectedError:
+            part.was_ejected = True
         part.is_active = False
 
     def _record(self, part: _Participation, swarm: Collective, committed: CommittedStep, state: TrainState) -> None:

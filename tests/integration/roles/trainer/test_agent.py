@@ -9,7 +9,6 @@ import pytest
 
 from harness.single_process import train_single
 from hydra_node.chain.bindings.events import Certified, JobOpened, TrainerLeft
-from hydra_node.chain.bindings.structs import Launch
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine.evaluate import read_checkpoint
@@ -18,7 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.job import final_checkpoint
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
-from tests.support.chain.committee import form_committee, make_move, skip_time
+from tests.support.chain.committee import begin_training, form_committee, skip_time
 from tests.support.chain.history import wait_for_event
 from tests.support.training import chaos
 from tests.support.training.loading import load
@@ -103,11 +102,11 @@ async def test_unavailable_newer_job_is_skipped(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         spec = await asyncio.to_thread(job_spec, world, 40)
         job = await asyncio.to_thread(world.open_job, spec)
-        await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
         dead = await asyncio.to_thread(world.open_job, spec, NOWHERE)
         await asyncio.to_thread(form_committee, world.client(VALIDATOR), dead)
         trainer = await world.train(A)
         assert (await trainer.wait_for(is_("passed_over")))["job"] == dead
+        await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
         assert (await trainer.wait_for(is_("joined")))["job"] == job
         assert not has_joined(world.client(A), dead)
 
@@ -219,7 +218,7 @@ async def test_a_follower_stops_two_segments_ahead_and_leaves_if_nothing_is_cert
         await asyncio.to_thread(form_committee, committee, job)
         follower = await world.train(A, patience=(15, 3))
         await follower.wait_for(is_("joined"))
-        await asyncio.to_thread(make_move, committee, job, Launch([wallet(A).address], [], 0))
+        await asyncio.to_thread(begin_training, committee, job)
         await follower.wait_for(is_("left"))
         await follower.wait_for(is_("awaiting_settlement"))
         await seen(world, TrainerLeft, trainer=wallet(A).address)

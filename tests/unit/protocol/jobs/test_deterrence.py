@@ -18,9 +18,9 @@ RATE = HYDRA // 100  # one HYDRA for a step of 100 samples
 @pytest.mark.parametrize(("steps", "stake"), [(1, 4), (1000, 8)])
 def test_the_smallest_sufficient_stake_is_accepted_and_named(steps: int, stake: int, audit_rate: float) -> None:
     spec = digits_spec(global_batch=300, steps=steps, audit_rate=audit_rate)
-    deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA, steps, 1), HYDRA_TOKEN)
+    deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA, steps, 1, seats=64), HYDRA_TOKEN)
     with pytest.raises(HydraError, match=f"(?s)can spoil.*at least {stake} HYDRA"):
-        deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA - 1, steps, 1), HYDRA_TOKEN)
+        deterrence.check(spec, TrainingTerms(RATE, stake * HYDRA - 1, steps, 1, seats=64), HYDRA_TOKEN)
 
 
 @given(batches=st.lists(st.integers(1, 300), min_size=1, max_size=200), stake=st.integers(800, 100_000))
@@ -29,7 +29,7 @@ def test_no_sequence_of_false_contributions_pays_against_one_member(batches: lis
     penalty = float(deterrence.penalty(stake))
     undetected, gain = 1.0, 0.0
     for samples in batches:
-        drawn = deterrence.replay_probability(TrainingTerms(1, stake, 1000, 1), samples)
+        drawn = deterrence.replay_probability(TrainingTerms(1, stake, 1000, 1, seats=64), samples)
         gain += undetected * ((1 - drawn) * samples + drawn * (deterrence.EXPOSURE_SHARE - 1) * penalty)
         undetected *= 1 - drawn
         assert gain < 0

@@ -13,7 +13,7 @@ from tests.support.training.digits import digits_spec
 from tests.support.training.programs import digits_program
 
 DISTILBERT = 66_955_010
-TERMS = TrainingTerms(rate_per_sample=1, stake=10**30, steps=1000, min_trainers=2)
+TERMS = TrainingTerms(rate_per_sample=1, stake=10**30, steps=1000, min_trainers=2, seats=64)
 
 
 def distilbert(steps: int, codec: str = "fp32") -> TrainingSpec:

@@ -15,7 +15,7 @@ def test_the_lead_is_at_most_a_fifth_of_the_job_and_worth_at_most_a_penalty(
 ) -> None:
     spec = digits_spec(steps=steps)
     stake = deterrence.lowest_stake(spec, rate) + extra_stake
-    lead = Head().step_limit(pace.segment_steps(spec, TrainingTerms(rate, stake, steps, 1)))
+    lead = Head().step_limit(pace.segment_steps(spec, TrainingTerms(rate, stake, steps, 1, seats=64)))
     assert 2 <= lead <= steps / 5 and lead * spec.global_batch * rate <= deterrence.penalty(stake)
 
 

@@ -40,7 +40,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
     spec = chosen(CLOSED, speed)
     computing = spec.global_batch / spec.min_trainers / speed
     assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
-    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
+    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers, spec.seats)
     assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
 
@@ -48,7 +48,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
 def test_a_large_swarm_takes_more_local_steps_because_it_shares_a_relay() -> None:
     few, many = (SPEC.replace(min_trainers=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
     assert chosen(CLOSED, 20, many).inner_steps > 3 * chosen(CLOSED, 20, few).inner_steps
-    terms = TrainingTerms(1, 10**9, SPEC.steps, 1)
+    terms = TrainingTerms(1, 10**9, SPEC.steps, 1, seats=64)
     assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
 
 

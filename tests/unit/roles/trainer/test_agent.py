@@ -53,16 +53,16 @@ def make_trainer(
     monkeypatch.setattr(Trainer, "_join", AsyncMock())
     monkeypatch.setattr(JobSandbox, "open", lambda *_: (None, None))
     job: Any = SimpleNamespace(job_id=7, spec=digits_spec("x", seed=1, steps=9))
-    job.terms = TrainingTerms(1, 1000, 9, 1)
+    job.terms = TrainingTerms(1, 1000, 9, 1, seats=64)
     chosen = ChosenJob(job, 100.0, JobSandbox())
     options.workload = lambda *_, **__: MagicMock(omitted=0)
-    trainer = Trainer(
+    finder = JobFinder(
         MagicMock(peer_id="me"),
         MagicMock(),
         options,
         lambda event: events.put_nowait((event.kind, event.message)),
-        chosen,
     )
+    trainer = Trainer(finder, chosen)
     trainer._monitor.active = {"me": "wallet"}
     trainer._monitor.admitted = frozenset({"me"})
     return trainer

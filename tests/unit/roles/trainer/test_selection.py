@@ -26,6 +26,7 @@ from hydra_node.roles.trainer.selection import (
     require_feasible,
     require_worthwhile,
 )
+from hydra_node.roles.trainer.spreading import SeatSearch
 from tests.support.events import FakeHistory
 
 ME = Identity.generate()
@@ -37,7 +38,7 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
     history = FakeHistory()
     for job, state in states.items():
         history.emit(JobOpened, job_id=job, kind=Kind.TRAINING)
-        history.emit(TrainingOpened, job_id=job, trainers=[])
+        history.emit(TrainingOpened, job_id=job, trainers=[], terms=SimpleNamespace(seats=4, min_trainers=2, stake=1))
         history.emit(JobUpdated, job_id=job, job=SimpleNamespace(state=state))
     for job, step in reached.items():
         history.emit(Certified, job_id=job, certificate=Certificate(step, b"", b"", ""))
@@ -47,8 +48,12 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
         currency=HYDRA_TOKEN,
         history=history,
         escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
+        deployment=SimpleNamespace(chain_id=1),
         training=SimpleNamespace(
-            trainer=lambda job, _wallet: SimpleNamespace(banned=False, peer_key=joined.get(job, bytes(32))),
+            address="0xRegistry",
+            trainer=lambda job, _wallet: SimpleNamespace(
+                banned=False, was_seated=job in joined, peer_key=joined.get(job, bytes(32))
+            ),
             admits=lambda _job, _wallet: True,
             terms=lambda _job: SimpleNamespace(steps=STEPS),
         ),
@@ -60,7 +65,8 @@ def test_jobs_in_progress_come_before_newer_jobs() -> None:
     stranger = Identity.generate().public_key
     joined = {1: ME.public_key, 2: ME.public_key, 3: ME.public_key, 4: stranger}
     client = chain(states=states, joined=joined, reached={1: STEPS - 1, 2: STEPS})
-    assert open_jobs(client, ME) == [1, 6, 5, 4, 2]
+    first, *equally_empty, last = open_jobs(client, ME, SeatSearch(client.address))
+    assert (first, sorted(equally_empty), last) == (1, [4, 5, 6], 2)
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,7 @@ def session(tmp_path: Path) -> TrainingSession:
     monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
     monitor.head = BEGUN
     job: Any = SimpleNamespace(
-        job_id=7, terms=TrainingTerms(1, 1000, 40, 1), spec=digits_program(steps=40, global_batch=20).spec
+        job_id=7, terms=TrainingTerms(1, 1000, 40, 1, seats=64), spec=digits_program(steps=40, global_batch=20).spec
     )
     session = TrainingSession(
         MagicMock(peer_id="a"), monitor, ChosenJob(job, 100, JobSandbox()), TrainerOptions(tmp_path)

@@ -276,3 +276,20 @@ def test_a_trainer_that_is_too_slow_alone_does_not_keep_the_others_out() -> None
         head = restarted(head, Launch(roster, [], opens_at))
         rosters.append("".join(roster))
     assert rosters == ["abc", "abc", "a", "abc", "b", "abc"]
+
+
+def test_a_seating_does_not_postpone_a_restart() -> None:
+    certifier = following(0)
+    certifier.on_head(replace(certifier.head, link=b"seated"), 999)
+    certifier.on_trainers(TRAINING, 999)
+    assert certifier.head.link == b"seated"
+    assert certifier.launch_to_start(1000) is not None
+
+
+def test_squatters_that_are_never_online_together_cannot_prevent_the_first_launch() -> None:
+    certifier = certifier_of(terms=replace(certifier_of().timing.terms, seats=3))
+    one_seated_and_one_waiting = Trainers(JOINED, frozenset("ax"))
+    certifier.on_trainers(one_seated_and_one_waiting, 20)
+    assert certifier.launch_to_start(20) is None
+    certifier.on_trainers(one_seated_and_one_waiting, 1000)
+    assert certifier.launch_to_start(1000) == Launch(["a"], [], 0)

@@ -151,3 +151,9 @@ def test_fragmented_plans_do_not_grow_the_state() -> None:
         fragments = tuple((start, start + 1) for start in range(state.cursor + 1, state.cursor + 1024, 2))
         state = state.after({"leader": fragments}, (), 1024)
     assert len(state.retries) == len(state.skipped) == MAX_LISTED and not trained_positions(state)
+
+
+def test_a_leader_cannot_let_more_trainers_work_than_the_job_has_seats() -> None:
+    swarm = three_trainers(seats=2, min_trainers=2)
+    with pytest.raises(InvalidStepError, match="seats"):
+        follow(follower_of(swarm.program, swarm.roster), [swarm.step()], rate=0.0)

@@ -11,6 +11,7 @@ from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
 from hydra_validator.audit import moves
 from hydra_validator.audit.certifier import Trainers
+from hydra_validator.audit.seating import SeatAllocator
 from tests.support.validator.members import certifier_of
 
 MEMBERS = "abcd"
@@ -27,7 +28,7 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
         return await movers[peer]._answer(PeerId("a"), Message(body))
 
     def member(name: str, online: str) -> Any:
-        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 1))
+        bench = MagicMock(terms=TrainingTerms(10, 1000, 8, 1, seats=64))
         bench.services.host.node.request = request
         watch = bench.services.watch
         watch.configure_mock(call=AsyncMock(), turn_seconds=0)
@@ -37,7 +38,7 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
         ]
         certifier = certifier_of(now=-1000, terms=bench.terms)
         certifier.on_trainers(Trainers({"x": 0, "y": 0}, frozenset(online)), now=-1000)
-        return moves.HeadMover(bench, certifier)
+        return moves.HeadMover(bench, certifier, SeatAllocator(certifier.timing, 0))
 
     monkeypatch.setattr(moves, "committee_peers", lambda *_: {name: name for name in MEMBERS})
     monkeypatch.setattr(moves, "move_digest", lambda *arguments: repr(arguments[2:]))

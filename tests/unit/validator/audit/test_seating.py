@@ -1,0 +1,93 @@
+"""Who gets a seat, and who loses one. The job has three seats, needs two trainers, and has segments of ten steps."""
+
+from dataclasses import replace
+
+import pytest
+
+from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
+from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_validator.audit.certifier import GATHER_SECONDS
+from hydra_validator.audit.seating import SeatAllocator, SeatView
+from tests.support.validator.members import CLOCK, timing_of
+
+EVERYBODY = Restart(0, Launch(list("abc"), [], 0))
+APPLYING = SeatView(waiting="ecadb", online=frozenset("abcde"))
+RUNNING = SeatView(Head((EVERYBODY,)), dict.fromkeys("abc", 0), "ed", frozenset("abcde"), dict.fromkeys("abc", 1))
+
+
+def watching(view: SeatView, seconds: float = 0) -> SeatAllocator:
+    seats = SeatAllocator(timing_of(terms=replace(timing_of().terms, seats=3)), 0)
+    for now in range(int(seconds) + 1):
+        seats.observe(view, now)
+    return seats
+
+
+def seating(wallets: str) -> Seating:
+    return Seating(list(wallets))
+
+
+def offline(view: SeatView, wallets: str) -> SeatView:
+    return replace(view, online=view.online - set(wallets))
+
+
+def test_the_best_lots_get_the_seats_and_a_proposer_cannot_choose_others() -> None:
+    seats = watching(APPLYING)
+    assert seats.propose() == seating("ace")
+    assert not any(seats.endorses(seating(other)) for other in ("abc", "ce", "acde", "cex", "cce", ""))
+
+
+def test_no_seat_is_given_before_the_draw_or_to_too_few_or_at_the_end() -> None:
+    for view in (replace(APPLYING, is_drawing=True), offline(APPLYING, "abcd"), replace(APPLYING, is_closing=True)):
+        assert watching(view, 100).propose() is None
+
+
+def test_applicants_that_never_show_up_delay_the_first_seats_only_briefly() -> None:
+    assert watching(offline(APPLYING, "eca")).propose() is None
+    assert watching(offline(APPLYING, "eca"), GATHER_SECONDS).propose() == seating("bd")
+
+
+def test_whoever_has_had_a_chance_waits_behind_the_others() -> None:
+    assert watching(replace(APPLYING, offers={"e": 1})).propose() == seating("acd")
+
+
+def test_a_free_seat_is_filled_at_once_while_the_job_runs() -> None:
+    assert watching(replace(RUNNING, seated={"a": 0, "b": 0})).propose() == seating("abe")
+
+
+def test_a_trainer_that_the_leader_leaves_out_keeps_its_seat() -> None:
+    seats = watching(RUNNING, 1000)
+    seats.excuse("ab")  # the only contributors
+    assert seats.propose() is None
+    assert not seats.endorses(seating("abe"))
+
+
+def test_an_absent_trainer_is_replaced_unless_it_contributes() -> None:
+    assert watching(offline(RUNNING, "c"), CLOCK.seat_seconds - 1).propose() is None
+    seats = watching(offline(RUNNING, "c"), CLOCK.seat_seconds)
+    assert seats.propose() == seating("abe")
+    seats.excuse("c")
+    assert seats.propose() is None
+
+
+def test_a_seat_is_freed_even_if_nobody_waits_so_that_volunteers_come() -> None:
+    assert watching(offline(RUNNING, "cde"), CLOCK.seat_seconds).propose() == seating("ab")
+
+
+def test_a_member_that_slept_finds_nobody_absent() -> None:
+    seats = watching(RUNNING)
+    seats.observe(offline(RUNNING, "abc"), 8 * 3600)
+    assert seats.propose() is None
+
+
+def test_members_that_miss_different_trainers_agree_on_the_common_one() -> None:
+    one, other = (watching(offline(RUNNING, hidden), CLOCK.seat_seconds) for hidden in ("ac", "bc"))
+    proposals = [one.propose(), one.propose()]
+    assert [each for each in proposals if each and other.endorses(each)] == [seating("abe")]
+
+
+@pytest.mark.parametrize(("steps", "expected"), [(0, seating("bce")), (3, seating("bce")), (4, None)])
+def test_a_trainer_that_does_less_than_its_share_alone_is_replaced(steps: int, expected: Seating | None) -> None:
+    restarts = (EVERYBODY, Restart(0, Launch(["a"], [], 10)), Restart(steps, Launch(list("abc"), [], steps)))
+    view = replace(RUNNING, head=Head(restarts, (Certification(2, 0, Certificate(steps, b"", b"", ""), 1),)))
+    assert watching(view).propose() == expected
+    assert watching(offline(view, "de")).propose() is None

@@ -1,0 +1,136 @@
+"""To whom a committee member gives a job's seats. Sans-IO: observations and monotonic seconds in, decisions out.
+
+A free seat goes to the first waiting trainer that is online, in the order of the lots. A trainer loses its seat only
+for what a member has seen for itself: the trainer is absent, or has failed in a turn alone. To be missing from the
+steps is no reason, because the leader decides whose work they include.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from hydra_node.chain.bindings.structs import Seating
+from hydra_node.protocol.jobs.head import Head
+from hydra_validator.audit.certifier import GATHER_SECONDS
+from hydra_validator.audit.timing import AuditTiming
+
+MIN_OBSERVATIONS = 10
+"""How often a member must have found a trainer absent. A member that was suspended has seen nothing meanwhile."""
+
+
+@dataclass(frozen=True, slots=True)
+class SeatView:
+    """What a member sees of a job's seats. Trainers are named by their wallets.
+
+    Attributes:
+        head: The job's head.
+        seated: The trainers that have a seat, each with the launch during which it got it.
+        waiting: The other trainers that have the job's stake, in the order of their lots.
+        online: The trainers that tell this member that they are ready to work.
+        offers: How often the committee has given or offered a seat to each trainer.
+        is_drawing: Whether lots are still to be drawn for the first seats.
+        is_closing: Whether trainers must stop, because the job was canceled or nears its deadline.
+    """
+
+    head: Head = field(default_factory=Head)
+    seated: Mapping[str, int] = field(default_factory=dict)
+    waiting: Sequence[str] = ()
+    online: frozenset[str] = frozenset()
+    offers: Mapping[str, int] = field(default_factory=dict)
+    is_drawing: bool = False
+    is_closing: bool = False
+
+
+class SeatAllocator:
+    """One member's view of a job's seats, from which it proposes and endorses seatings."""
+
+    def __init__(self, timing: AuditTiming, now: float) -> None:
+        self._timing = timing
+        self._terms = timing.terms
+        self._view = SeatView()
+        self._absent_seconds: dict[str, float] = {}
+        self._observed_at = self._too_few_at = now
+        self._proposals = 0
+
+    def observe(self, view: SeatView, now: float) -> None:
+        """Note the latest view. Call this regularly, since it also lets time pass."""
+        elapsed = min(now - self._observed_at, self._timing.clock.seat_seconds / MIN_OBSERVATIONS)
+        absent = view.seated.keys() - view.online
+        self._absent_seconds = {wallet: self._absent_seconds.get(wallet, 0.0) + elapsed for wallet in absent}
+        if len(view.online) < self._terms.min_trainers:
+            self._too_few_at = now
+        self._view = view
+        self._observed_at = now
+
+    def excuse(self, wallets: Iterable[str]) -> None:
+        """Forget the absence of trainers so far, for example because they have contributed to a step."""
+        for wallet in wallets:
+            self._absent_seconds.pop(wallet, None)
+
+    def propose(self, also_online: Collection[str] = ()) -> Seating | None:
+        """Return the seating to propose, if one is due. `also_online` names the trainers that other members see."""
+        # Trainers could hide from different members, so that no two members agree on the list of the idle ones. A
+        # seating therefore removes at most one trainer, and each proposal tries another.
+        options = self._options(also_online)
+        self._proposals += 1
+        return options[self._proposals % len(options)] if options else None
+
+    def endorses(self, seating: Seating) -> bool:
+        """Return whether this member would sign another one's proposal."""
+        return seating in self._options(seating.trainers)
+
+    def _options(self, also_online: Collection[str]) -> list[Seating]:
+        """Return every change of the seats with which this member agrees."""
+        view = self._view
+        if view.is_closing or view.head.step == self._terms.steps:
+            return []
+        online = view.online.union(also_online)
+        # Whoever has had a chance goes to the back. With a good lot, it could otherwise waste one seat after another.
+        queue = sorted((wallet for wallet in view.waiting if wallet in online), key=self._offers_to)
+        if not view.head.launch and not self._has_gathered(queue):
+            queue = []
+
+        def fill(kept: Collection[str]) -> Seating:
+            return Seating(sorted([*kept, *queue[: self._terms.seats - len(kept)]]))
+
+        free_seats = self._terms.seats - len(view.seated)
+        idle = self._absent()
+        if len(queue) > free_seats:
+            idle |= self._failed_alone()
+        options = [fill(view.seated.keys() - {wallet}) for wallet in sorted(idle)]
+        if queue and free_seats:
+            options.append(fill(view.seated))
+        return options
+
+    def _offers_to(self, wallet: str) -> int:
+        return self._view.offers.get(wallet, 0)
+
+    def _has_gathered(self, queue: Sequence[str]) -> bool:
+        """Return whether the first seats are due. No stake is locked for a job that cannot begin."""
+        view = self._view
+        if view.is_drawing or len(view.seated) + len(queue) < self._terms.min_trainers:
+            return False
+        return view.online.issuperset(view.waiting) or self._observed_at >= self._too_few_at + GATHER_SECONDS
+
+    def _absent(self) -> set[str]:
+        """Return the trainers that have been offline or paused for too long."""
+        absent = set()
+        for wallet, seconds in self._absent_seconds.items():
+            # Members pay the gas of each seating, so a trainer that keeps coming and going gets ever more time.
+            returns = max(0, self._offers_to(wallet) - 1)
+            if seconds >= self._timing.clock.seat_seconds * (1 + returns):
+                absent.add(wallet)
+        return absent
+
+    def _failed_alone(self) -> set[str]:
+        """Return the trainer whose turn alone has just failed, while the job has made no progress since."""
+        head = self._view.head
+        if head.launch < 2 or head.step > head.first_step:
+            return set()
+        turn, following = head.restarts[-2:]
+        was_turn = turn.launch.opens_at > turn.step
+        # A leader can force turns by stalling. It must not thereby remove a machine that is too slow only when alone.
+        did_its_share = (following.step - turn.step) * self._terms.seats >= self._timing.segment_steps
+        if not was_turn or did_its_share or following.launch.expelled:
+            return set()
+        seated_earlier = {wallet for wallet, launch in self._view.seated.items() if launch < head.launch}
+        return seated_earlier.intersection(turn.launch.roster)
