@@ -81,6 +81,9 @@ def compile_draft(
     """
     options = replace(options, memory=min(options.memory, ceiling_bytes / 1e9))
     share = drafted.schedule["global_batch"] / options.min_trainers
+    if drafted.lengths and not options.browsers:
+        # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
+        share = min(share, 2 * drafted.schedule["global_batch"] / drafted.schedule["seats"])
     shapes = _choose_buckets(drafted, options, share)
     with _naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)

@@ -3,19 +3,22 @@
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, TypeVar
 
-from hydra_node.compute.spec import EngineSpec
+from hydra_node.compute.spec import MAX_SEATS, EngineSpec
 from hydra_node.models import phones
-from hydra_node.models.options import DEFAULT_TRAINERS, InvalidRequestError, TrainingOptions, check_overrides
+from hydra_node.models.options import InvalidRequestError, TrainingOptions, check_overrides
 from hydra_node.models.recipe import Task
 
 TRAFFIC_TARGET = 8e9
 """Bytes of gradients per trainer above which the default batch size grows, to take fewer steps."""
 MIN_STEPS = 50
-MIN_STEPS_OF_LARGER_BATCH = 2 * MIN_STEPS
 MAX_DEFAULT_EPOCHS = 20
 MAX_DEFAULT_BATCH = 512
+MIN_SEATS = 4
+"""The smallest swarm in which a trainer can fail while enough remain to bound a false contribution."""
+
+Spec = TypeVar("Spec", bound=EngineSpec)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +116,7 @@ def schedule(
     if not options.epochs:
         total = max(total, train + sum(repeats))  # or the repeats would crowd out rows of the largest group
     if not options.batch and not options.steps:
-        batch = max(batch, _batch_for_trainers(options.min_trainers, defaults, total))
+        batch = max(batch, min(_critical_batch(total), train))
         if options.browsers:
             batch = max(batch, min(options.min_trainers * phones.AMPLE_SHARE, int(total / MIN_STEPS)))
         affordable_steps = max(MIN_STEPS, TRAFFIC_TARGET / (4 * parameters))
@@ -123,7 +126,7 @@ def schedule(
     lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
     lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
-    warmup = min(steps // 10, 500)
+    warmup = _warmup_steps(steps)
     # A leader can leave out all others, and then only this limit bounds its lie. Far above the norm of an honest
     # batch's gradient, it lets one lie outweigh many steps. Below that norm, it slows a short job.
     max_grad_norm = min(1.0, defaults.sample_grad_norm / math.sqrt(batch))
@@ -136,9 +139,29 @@ def schedule(
         "validation_split": (validation + 0.5) / samples if validation else 0.0,
         "repeats": tuple(repeats),
         "min_trainers": options.min_trainers,
+        "seats": _seats_for_batch(batch, defaults, options.min_trainers),
         "seed": options.seed,
         "browsers": options.browsers,
     }
+
+
+def limit_batch(spec: Spec, options: TrainingOptions, max_batch: float) -> Spec:
+    """Halve a synchronous spec's batch until it is at most `max_batch`, and take more steps at a lower rate instead.
+
+    Every trainer keeps at least one sample, and what the sponsor has set in `options` stays as it is. Halving makes
+    the result insensitive to noise in the measured speed from which `max_batch` follows.
+    """
+    batch = spec.global_batch
+    while batch > max(max_batch, spec.min_trainers):
+        batch = max(batch // 2, spec.min_trainers)
+    if options.batch or batch == spec.global_batch:
+        return spec
+    fraction = batch / spec.global_batch
+    steps = options.steps or math.ceil(spec.steps / fraction)
+    lr = options.lr or float(f"{spec.optimizer.lr * math.sqrt(fraction):.1e}")
+    seats = max(spec.min_trainers, min(spec.seats, MIN_SEATS, batch), int(spec.seats * fraction))
+    optimizer = spec.optimizer.to_dict() | {"lr": lr, "warmup": _warmup_steps(steps)}
+    return spec.make(**spec.to_dict() | {"global_batch": batch, "steps": steps, "seats": seats, "optimizer": optimizer})
 
 
 def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpec:
@@ -164,14 +187,27 @@ def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpe
     return changed
 
 
-def _batch_for_trainers(trainers: int, defaults: Defaults, samples: float) -> int:
-    """Return the batch that keeps this many trainers efficient, as far as a job of so many `samples` allows.
+def _critical_batch(samples: float) -> int:
+    """Return a batch size, a power of two, that costs a job of so many `samples` in all little accuracy.
 
-    Every local batch pays for padding and for reading the weights. If more trainers only divided the same batch, each
-    would add less than the one before, until there were no samples left for the next.
+    The critical batch size grows with about the square root of the data, and hardly depends on the model (Zhang et al.
+    2024, arXiv 2410.21676). The trainers play no part in it, so that more of them cannot make the model worse.
     """
-    efficient = trainers * defaults.batch // DEFAULT_TRAINERS
-    return min(efficient, MAX_DEFAULT_BATCH, int(samples / MIN_STEPS_OF_LARGER_BATCH))
+    exponent = round(math.log2(math.sqrt(samples) / 2))
+    return min(1 << max(0, exponent), MAX_DEFAULT_BATCH)
+
+
+def _seats_for_batch(batch: int, defaults: Defaults, min_trainers: int) -> int:
+    """Return how many trainers a batch can feed: MIN_SEATS for a task's usual batch, and more in proportion.
+
+    A smaller share would be mostly padding, and with local steps its gradient would be mostly noise.
+    """
+    fed = MIN_SEATS * batch // defaults.batch
+    return max(min_trainers, MIN_SEATS, min(fed, MAX_SEATS))
+
+
+def _warmup_steps(steps: int) -> int:
+    return min(steps // 10, 500)
 
 
 def _default_batch(options: TrainingOptions, defaults: Defaults) -> int:

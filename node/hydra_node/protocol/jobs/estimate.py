@@ -14,6 +14,7 @@ from hydra_node.protocol.jobs.pace import PARALLEL_SEGMENTS, PUBLIC_CLOCK, Clock
 
 LATENCY_SECONDS = 1.0  # of one step's message rounds between homes
 RELAYED_SHARE = 0.3  # of the traffic between homes: hole punching fails for about so many pairs in the IPFS network
+LAN_LATENCY_SECONDS = 0.1  # of the same rounds on a LAN, with their signatures and writes to disk
 LAN_SPEED = 100e6  # bytes per second
 PARAMETERS_PER_SECOND = 6e6  # the rate at which one process exchanges, hashes, stores and updates parameters
 TIME_MARGIN = 4  # trainers and validators may be this much slower than the sponsor
@@ -43,6 +44,12 @@ class ResourceEstimate(NamedTuple):
     upload_bytes: int
     disk_bytes: int
 
+    def no_faster_than(self, seconds: int) -> "ResourceEstimate":
+        """Return the estimate for a job that takes at least this long on any link."""
+        return self._replace(
+            lan_seconds=max(self.lan_seconds, seconds), slow_link_seconds=max(self.slow_link_seconds, seconds)
+        )
+
 
 def estimate(
     spec: TrainingSpec, terms: TrainingTerms | None, samples_per_s: float, input_bytes: int, validators: int
@@ -59,9 +66,10 @@ def estimate(
     compute = spec.steps * step_seconds(spec, samples_per_s, trainers)
     if terms:  # trainers wait for validators that fall behind
         compute = max(compute, audit_seconds(spec, terms, samples_per_s, 1 / max(1, validators)))
-    transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec)) + input_bytes / spec.min_link_speed
+    transfers = max(upload / spec.min_link_speed, spec.steps * relay_seconds(spec, trainers))
+    transfers += input_bytes / spec.min_link_speed
     return ResourceEstimate(
-        lan_seconds=math.ceil(compute + traffic / LAN_SPEED),
+        lan_seconds=math.ceil(compute + traffic / LAN_SPEED + spec.steps * LAN_LATENCY_SECONDS),
         slow_link_seconds=math.ceil(compute + transfers + spec.steps * LATENCY_SECONDS),
         download_bytes=input_bytes,
         upload_bytes=math.ceil(upload),
@@ -69,9 +77,14 @@ def estimate(
     )
 
 
-def relay_seconds(spec: EngineSpec, relayed_share: float = RELAYED_SHARE) -> float:
-    """Return how long a single relay, which all trainers share, takes to carry this part of one all-reduce."""
-    swarm_bytes = 2 * (spec.min_trainers - 1) * vector_format(spec).width
+def fully_seated(spec: TrainingSpec) -> TrainingSpec:
+    """Return the spec to pass to an estimate, for the case that all seats are taken."""
+    return spec.replace(min_trainers=spec.seats)
+
+
+def relay_seconds(spec: EngineSpec, trainers: int, relayed_share: float = RELAYED_SHARE) -> float:
+    """Return how long a single relay, which all `trainers` share, takes to carry this part of one all-reduce."""
+    swarm_bytes = 2 * (trainers - 1) * vector_format(spec).width
     # A sponsor who promises faster links has faster relays too, or needs none.
     return relayed_share * swarm_bytes / (RELAY_SPEED * max(1, spec.min_link_speed / HOME_LINK_SPEED))
 

@@ -14,7 +14,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.preview import Preview
@@ -134,7 +134,7 @@ def plan(
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
     local_steps = request.local_steps or (1 if options.browsers else None)
-    links = Links(request.links or default_links, local_steps, draft.max_lr, is_closed=bool(inputs.trainers))
+    links = Links(request.links or default_links, local_steps, draft.max_lr, bool(inputs.trainers), options)
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it.
@@ -154,8 +154,9 @@ def plan(
         gradient_digest = first_gradient(model, train)
         speed = profiler.measure(model, train)
 
-        # 4. Choose the local steps and the codec for that speed, and apply the request's own spec fields.
-        chosen, alternative = links.choose(program.spec, speed, request.spec)
+        # 4. Fit the steps, the codec and the seats to that speed, and apply the request's own spec fields.
+        seats = min(program.spec.seats, len(inputs.trainers) or MAX_SEATS)
+        chosen, alternative = links.choose(program.spec.replace(seats=seats), speed, request.spec)
         model.program = replace(program, spec=chosen)
         if chosen.local:
             speed = profiler.measure(model, train)  # now with the inner optimizer

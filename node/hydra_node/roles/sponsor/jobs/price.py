@@ -43,12 +43,14 @@ def parse_reward(client: ChainClient, reward: Amount) -> int:
 class Quote(NamedTuple):
     """A job's checked terms, what a trainer needs for it, and its cost in wei.
 
-    The `overhead` is what all `validators` are expected to compute, as a share of what all trainers do.
+    The `needs` hold with the fewest trainers, and the `seated_needs` with all seats taken. The `overhead` is what all
+    `validators` are expected to compute, as a share of what all trainers do.
     """
 
     offer: Offer
     terms: TrainingTerms
     needs: ResourceEstimate
+    seated_needs: ResourceEstimate
     trainer_pay: int
     opening_fee: int
     validators: int
@@ -106,10 +108,10 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
         )
 
     clock = clock_of(market.chain_id)
-    needs = estimate.estimate(spec, terms, samples_per_s, plan.input_bytes, market.validators)
     certifying = estimate.certification_seconds(spec, terms, clock)
-    needs = needs._replace(
-        lan_seconds=max(needs.lan_seconds, certifying), slow_link_seconds=max(needs.slow_link_seconds, certifying)
+    needs, seated_needs = (
+        estimate.estimate(each, terms, samples_per_s, plan.input_bytes, market.validators).no_faster_than(certifying)
+        for each in (spec, estimate.fully_seated(spec))
     )
     audit_seconds = estimate.audit_window(spec, samples_per_s, plan.input_bytes)
     slow_validator = samples_per_s / estimate.TIME_MARGIN
@@ -128,7 +130,7 @@ def quote(client: ChainClient, request: JobRequest, plan: JobPlan) -> Quote:
 
     check_training(client, offer, terms, samples)
     deterrence.check(spec, terms, currency)
-    return Quote(offer, terms, needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
+    return Quote(offer, terms, needs, seated_needs, pay, client.escrow.opening_fee(reward), market.validators, overhead)
 
 
 def warn_of_terms(client: ChainClient, plan: JobPlan, price: Quote, report: Listener) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 from rich.filesize import decimal
 
+from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, Links
 from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
@@ -17,7 +18,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Plan, Topic
 from hydra_node.models import phones
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
-from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, relay_seconds
+from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
@@ -29,9 +30,8 @@ from hydra_node.system.terminal import pluralize
 
 def show_local(plan: JobPlan, report: Listener) -> Plan:
     """Report and return the plan of a run on this machine."""
-    seconds = math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s)
     lines = _describe_training(plan, "all rows stay on this machine")
-    lines["time"] = f"about {timedelta(seconds=seconds)} on one core ({plan.samples_per_s:,.1f} samples/s)"
+    lines["time"] = f"about {_local_duration(plan)} on one core ({plan.samples_per_s:,.1f} samples/s)"
     return _show(plan, lines, report)
 
 
@@ -41,18 +41,21 @@ def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
     def needs_of(spec: TrainingSpec) -> ResourceEstimate:
         return estimate(spec, None, plan.samples_per_s, plan.input_bytes, validators=1)
 
+    def seated_needs_of(spec: TrainingSpec) -> ResourceEstimate:
+        return needs_of(fully_seated(spec))
+
     needs = needs_of(plan.spec)
     lines = _describe_training(plan, "all rows become public")
-    lines |= _describe_swarm(plan, needs, _describe_alternative(plan, needs_of))
+    lines |= _describe_swarm(plan, needs, seated_needs_of(plan.spec), _describe_alternative(plan, seated_needs_of))
     lines["cost"] = f"unknown, like any time spent waiting for audits; {remedy}"
     return _show(plan, lines | describe_trust(plan.spec, plan.trainers), report, **needs._asdict())
 
 
 def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
     """Report and return the plan of a paid job, with its terms."""
-    alternative = _describe_alternative(plan, lambda spec: quote(client, request, plan._replace(spec=spec)).needs)
+    alternative = _describe_alternative(plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs)
     lines = _describe_training(plan, "all rows become public")
-    lines |= _describe_swarm(plan, price.needs, alternative)
+    lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
     lines |= _describe_terms(plan.spec, price, client.currency)
     return _show(
         plan,
@@ -134,7 +137,7 @@ def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
     return lines
 
 
-def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, alternative: str) -> dict[str, str]:
+def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate, alternative: str) -> dict[str, str]:
     spec = plan.spec
     memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
     exchange = "synchronous"
@@ -145,12 +148,17 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, alternative: str) ->
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
+        "seats": _describe_seats(plan, seated_needs),
         "or": alternative,
+        "local": _compare_with_local(plan, needs, seated_needs),
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
         "disk": f"about {decimal(needs.disk_bytes)} per trainer; only the base model is kept after the settlement",
         "memory": f"about {decimal(memory)} per trainer",
     }
-    all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, relayed_share=1.0)))
+    step_seconds = Links(plan.links).step_seconds(spec, plan.samples_per_s, spec.min_trainers)
+    if step_seconds > MAX_STEP_SECONDS:
+        lines["exchange"] += f"; a pause can wait {timedelta(seconds=round(step_seconds))} for the end of a step"
+    all_relayed = timedelta(seconds=round(spec.steps * relay_seconds(spec, spec.seats, relayed_share=1.0)))
     if plan.links == "home" and all_relayed:
         lines["relay"] = (
             f"the time allows for relaying {RELAYED_SHARE:.0%} of the exchanges; "
@@ -164,14 +172,41 @@ def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, alternative: str) ->
     return lines
 
 
+def _local_duration(plan: JobPlan) -> timedelta:
+    return timedelta(seconds=math.ceil(plan.spec.steps * plan.spec.global_batch / plan.samples_per_s))
+
+
+def _duration(plan: JobPlan, needs: ResourceEstimate) -> timedelta:
+    return timedelta(seconds=needs.lan_seconds if plan.links == "lan" else needs.slow_link_seconds)
+
+
 def _describe_duration(plan: JobPlan, needs: ResourceEstimate) -> str:
     if plan.links == "lan":
-        return f"{timedelta(seconds=needs.lan_seconds)} on a LAN"
-    return f"{timedelta(seconds=needs.slow_link_seconds)} at {plan.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+        return f"{_duration(plan, needs)} on a LAN"
+    return f"{_duration(plan, needs)} at {plan.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
+
+
+def _describe_seats(plan: JobPlan, seated_needs: ResourceEstimate) -> str:
+    spec = plan.spec
+    text = f"up to {pluralize(spec.seats, 'trainer')} can help"
+    if spec.seats > spec.min_trainers:
+        text += f", and would take about {_duration(plan, seated_needs)}"
+    return f"{text}; any others wait or take another job"
+
+
+def _compare_with_local(plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate) -> str:
+    """Say how long the sponsor's own machine would take, and whether paying for trainers saves any time."""
+    local = _local_duration(plan)
+    text = f"about {local} on one core of this machine, at no cost"
+    if local > _duration(plan, needs):
+        return f"{text}, with --local"
+    if local > _duration(plan, seated_needs):
+        return f"{text}: --local is faster unless more trainers come"
+    return f"{text}: --local is faster than this job"
 
 
 def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], ResourceEstimate]) -> str:
-    """Say how long the job would take with or without local steps, and how to ask. Empty if there is no choice."""
+    """Say how long a full swarm would take with or without local steps, and how to ask. Empty without a choice."""
     other = plan.alternative
     if other is None:
         return ""
@@ -181,7 +216,7 @@ def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], Reso
         needs = needs_of(other)
     except HydraError as error:
         return f"{mode} ({option}) would need other terms: {error.what}"
-    text = f"about {_describe_duration(plan, needs)} with {mode}: pass {option}"
+    text = f"about {_describe_duration(plan, needs)} for {pluralize(other.seats, 'trainer')} with {mode}: pass {option}"
     if other.local and _assurance(other, plan.trainers) is Assurance.NONE:
         text += " if you accept that a single false update can then plant a backdoor, or name each --trainer"
     return text
