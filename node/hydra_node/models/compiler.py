@@ -1,30 +1,26 @@
 """From a model and its data to a program: `draft_model`, then `compile_draft`. Both block."""
 
-import contextlib
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
 from hydra_node.compute.engine import profiler, tab_memory
 from hydra_node.compute.engine.manifest import MAX_MICRO_BATCH, Bucket, sample_bytes
 from hydra_node.compute.engine.program import Program, load_program
-from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.compute.inputs import open_samples
 from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
-from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import buckets, builtin, packaging, phones
-from hydra_node.models.draft import Draft
+from hydra_node.models.draft import Draft, naming_the_architecture
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
-from hydra_node.models.options import ANOTHER_MODEL, Note, TrainingOptions
-from hydra_node.models.recipe import RECIPE_FILE, SmallModel, TransformersRecipe
+from hydra_node.models.options import Note, TrainingOptions
+from hydra_node.models.recipe import RECIPE_FILE, SmallModel
 
 
 def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOptions, note: Note) -> Draft:
@@ -85,7 +81,7 @@ def compile_draft(
         # Shapes that only a few trainers can fill would be mostly padding once all seats are taken.
         share = min(share, 2 * drafted.schedule["global_batch"] / drafted.schedule["seats"])
     shapes = _choose_buckets(drafted, options, share)
-    with _naming_the_architecture(drafted):
+    with naming_the_architecture(drafted):
         traced = packaging.trace(drafted.module, drafted.loss, drafted.feeds, shapes)
 
     budget = replace(_budget(drafted, options, shapes, share), ceiling_bytes=ceiling_bytes)
@@ -107,30 +103,8 @@ def compile_draft(
     if options.browsers:
         _check_tab(program, note)
     train, _ = open_samples(ipfs, program).split(spec)
-    with _naming_the_architecture(drafted):
+    with naming_the_architecture(drafted):
         return program, check_gradient(drafted, program, train)
-
-
-@contextlib.contextmanager
-def _naming_the_architecture(drafted: Draft) -> Iterator[None]:
-    """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
-    if not isinstance(drafted.recipe, TransformersRecipe):
-        yield
-        return
-    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
-
-    model: Any = drafted.module
-    try:
-        with library_errors("run it"):
-            yield
-    except UntrainedStatisticsError:
-        raise  # its remedy needs no change to the code
-    except UnsupportedModelError as error:
-        if isinstance(error.__cause__, OSError | MemoryError):
-            raise error.__cause__ from None  # this machine is at fault, and not the model
-        raise type(error)(
-            f"cannot train this {model.config.model_type} model: {error.what}", remedy=ANOTHER_MODEL
-        ) from error
 
 
 def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> list[Bucket]:

@@ -4,6 +4,7 @@ The sponsor tokenizes texts and decodes images once. Trainers and validators rea
 gradients do not depend on the versions of tokenizers and image codecs, and invalid rows are found before the escrow.
 """
 
+import contextlib
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -16,12 +17,15 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.exact.tracing import Loss
+from hydra_node.compute.fidelity.batch_norm import UntrainedStatisticsError
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row
+from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.options import ANOTHER_MODEL
 from hydra_node.models.preview import Preview
-from hydra_node.models.recipe import Recipe
+from hydra_node.models.recipe import Recipe, TransformersRecipe
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""
@@ -59,6 +63,28 @@ class Draft:
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
     preview: Preview | None = None
+
+
+@contextlib.contextmanager
+def naming_the_architecture(drafted: Draft) -> Iterator[None]:
+    """Refuse a transformers model by its type, and without advice to change code that the sponsor did not write."""
+    if not isinstance(drafted.recipe, TransformersRecipe):
+        yield
+        return
+    from hydra_node.compute.pretrained import library_errors  # importing transformers takes seconds
+
+    model: Any = drafted.module
+    try:
+        with library_errors("run it"):
+            yield
+    except UntrainedStatisticsError:
+        raise  # its remedy needs no change to the code
+    except UnsupportedModelError as error:
+        if isinstance(error.__cause__, OSError | MemoryError):
+            raise error.__cause__ from None  # this machine is at fault, and not the model
+        raise type(error)(
+            f"cannot train this {model.config.model_type} model: {error.what}", remedy=ANOTHER_MODEL
+        ) from error
 
 
 def store_samples(

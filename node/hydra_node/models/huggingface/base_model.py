@@ -293,11 +293,26 @@ def choose_lora_rank(model: Any) -> int:
     return DEFAULT_LORA_RANK
 
 
+def backbone_parameters(model: Any) -> set[nn.Parameter]:
+    """Return the parameters, with any adapters, that are not part of a model's head or pooler."""
+    return {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+
+
+def freeze_hidden_head(model: Any) -> None:
+    """Freeze the layers between the backbone and a fitted output layer.
+
+    At the learning rate of adapters, a dense layer changes so fast that it would undo the fit in a few steps.
+    """
+    kept = backbone_parameters(model) | set(output_layer(model).parameters())
+    for parameter in set(model.parameters()) - kept:
+        parameter.requires_grad_(False)
+
+
 def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     """Freeze what a job does not train, add its adapters, and return the model to train.
 
     LoRA (Hu et al. 2021, arXiv 2106.09685) adapts every linear layer of the backbone with alpha = 2 * rank. A
-    classifier's head, including its pooler, is always trained. Whatever is trained becomes float32.
+    classifier's head, including its pooler, is trained too. Whatever is trained becomes float32.
 
     Args:
         model: A transformers model; modified in place.
@@ -306,7 +321,7 @@ def select_trainable(model: Any, recipe: TransformersRecipe) -> Any:
     Raises:
         UnsupportedModelError: The model has no layer that LoRA can adapt.
     """
-    backbone = {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+    backbone = backbone_parameters(model)
     head = [each for each in model.parameters() if each not in backbone]
     if recipe.lora:
         if recipe.task.generates:

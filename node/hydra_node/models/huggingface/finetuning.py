@@ -18,9 +18,10 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.balancing import GroupOf, find_groups
-from hydra_node.models.draft import Draft, count_trainable, store_samples
+from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.huggingface import base_model, tasks
 from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.huggingface.warm_start import PROGRESS_SECONDS, warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
     pretraining_defaults,
@@ -34,7 +35,6 @@ from hydra_node.models.splitting import EncodedRow, split_rows
 from hydra_node.system import filesystem
 from hydra_node.system.terminal import pluralize
 
-PROGRESS_SECONDS = 10.0
 _READ_ROWS = 32
 
 
@@ -62,7 +62,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     _check_options(options, task, from_scratch)
 
     # Load the model with a head for the task, and decide which weights to train.
-    model = base_model.load(folder, task, _output_names(task, data.columns), options.seed, note)
+    names = _output_names(task, data.columns)
+    model = base_model.load(folder, task, names, options.seed, note)
     if options.lora is None and not options.head_only and not from_scratch:
         rank = base_model.choose_lora_rank(model)
         options = replace(options, lora=min(rank, phones.LORA_RANK) if options.browsers else rank)
@@ -108,7 +109,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         module = base_model.select_trainable(model, recipe).eval()
     method = "from scratch" if from_scratch else recipe.describe()
     description = f"{origin['model'][:160]} ({task}, {method})"
-    return Draft(
+    drafted = Draft(
         module=module,
         loss=preprocessor.loss_for_phones if options.browsers else preprocessor.loss,
         dataset=dataset,
@@ -123,6 +124,16 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         files=files,
         max_lr=0.0 if options.lr else defaults.short_job_lr,
     )
+    if from_scratch or task.traits.label_kind != "category":
+        return drafted
+
+    # Fit a classifier's output layer, and score it beside a baseline.
+    stored = sharded.open_dataset(ipfs, dataset)
+    with naming_the_architecture(drafted):
+        started = warm_start(model, drafted, stored, note, has_new_head=not base_model.has_head(folder, task, names))
+    if started.is_fitted and (options.lora or options.head_only):
+        base_model.freeze_hidden_head(model)
+    return replace(drafted, preview=started.preview)
 
 
 def preprocessor_of(task: Task) -> type[Preprocessor]:

@@ -7,7 +7,13 @@ from typing import Any, Literal, NamedTuple
 from hydra_node.compute.spec import MAX_GLOBAL_BATCH, EngineSpec, InvalidSpecError, SgdSpec, vector_format
 from hydra_node.models.hyperparameters import MIN_SEATS, Spec, apply_overrides, limit_batch
 from hydra_node.models.options import TrainingOptions
-from hydra_node.protocol.jobs.estimate import LAN_LATENCY_SECONDS, LAN_SPEED, LATENCY_SECONDS, TIME_MARGIN, relay_seconds
+from hydra_node.protocol.jobs.estimate import (
+    LAN_LATENCY_SECONDS,
+    LAN_SPEED,
+    LATENCY_SECONDS,
+    TIME_MARGIN,
+    relay_seconds,
+)
 
 MAX_STEP_SECONDS = 120  # a pause, a newcomer and a checkpoint all wait for the end of a step
 SEAT_TOLERANCE = 1.1  # a job does without the seats that together would save less than this factor of its time

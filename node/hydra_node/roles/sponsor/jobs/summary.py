@@ -7,7 +7,6 @@ from typing import Any
 
 from rich.filesize import decimal
 
-from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, Links
 from hydra_node.allreduce.tensor.vectors import MIN_COMPARED
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
@@ -22,6 +21,7 @@ from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, e
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
+from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, Links
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -53,7 +53,9 @@ def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
 
 def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
     """Report and return the plan of a paid job, with its terms."""
-    alternative = _describe_alternative(plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs)
+    alternative = _describe_alternative(
+        plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs
+    )
     lines = _describe_training(plan, "all rows become public")
     lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
     lines |= _describe_terms(plan.spec, price, client.currency)
@@ -137,7 +139,9 @@ def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
     return lines
 
 
-def _describe_swarm(plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate, alternative: str) -> dict[str, str]:
+def _describe_swarm(
+    plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate, alternative: str
+) -> dict[str, str]:
     spec = plan.spec
     memory = profiler.TRAINER_RUNTIME_BYTES + profiler.state_bytes(spec, profiler.TRAINER_VECTORS) + plan.working_bytes
     exchange = "synchronous"

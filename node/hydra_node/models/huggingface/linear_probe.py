@@ -1,0 +1,95 @@
+"""Linear classifiers on the features of a frozen model, fitted with scikit-learn."""
+
+import warnings
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy.special import log_softmax
+from sklearn.exceptions import ConvergenceWarning
+from sklearn.linear_model import LogisticRegression, RidgeCV
+
+from hydra_node.compute.data.sampler import Indices
+
+Floats = NDArray[np.floating]
+
+INVERSE_PENALTIES = (1, 10, 100, 1000)  # scikit-learn's C, for features whose variances add up to 1
+FOLDS = 5
+ENOUGH_TUNING_SAMPLES = 400  # after which the remaining folds are skipped
+FEATURE_NOISE = 0.03
+"""The relative error of its inputs that an output layer must tolerate. Rounding and the first steps both cause some."""
+
+
+class LinearLayer(NamedTuple):
+    """A `weight` of shape (classes, features), and a `bias` of shape (classes,)."""
+
+    weight: Floats
+    bias: Floats
+
+    def logits(self, features: Floats) -> Floats:
+        """Map features (N, features) to scores (N, classes)."""
+        return features @ self.weight.T + self.bias
+
+
+class LinearProbe(NamedTuple):
+    """A logistic regression, and its cross-validated `loss` in nats."""
+
+    layer: LinearLayer
+    loss: float
+
+
+def fit_probe(features: Floats, labels: Indices, draws: Indices, classes: int) -> LinearProbe:
+    """Fit a logistic regression, with the penalty that predicts held-out samples best.
+
+    Args:
+        features: Shape (N, features), where N is at least FOLDS.
+        labels: The class of each sample, of shape (N,). Not every class needs to occur.
+        draws: How many times each sample counts, of shape (N,).
+        classes: The number of classes.
+    """
+    weights = draws / draws.mean()
+    shuffled = np.random.default_rng(0).permutation(len(labels))
+    folds = np.array_split(shuffled, FOLDS)
+    folds = folds[: 1 + ENOUGH_TUNING_SAMPLES // len(folds[0])]
+
+    def held_out_loss(fold: Indices, inverse_penalty: float) -> float:
+        rest = np.setdiff1d(shuffled, fold)
+        layer = _fit_logistic(features[rest], labels[rest], weights[rest], classes, inverse_penalty)
+        losses = -log_softmax(layer.logits(features[fold]), axis=1)[np.arange(len(fold)), labels[fold]]
+        return float(np.average(losses, weights=weights[fold]))
+
+    losses = {each: float(np.mean([held_out_loss(fold, each) for fold in folds])) for each in INVERSE_PENALTIES}
+    best = min(losses, key=losses.__getitem__)
+    return LinearProbe(_fit_logistic(features, labels, weights, classes, best), losses[best])
+
+
+def imitate(features: Floats, logits: Floats, *, has_bias: bool) -> LinearLayer:
+    """Return the layer that maps `features` (N, features) closest to `logits` (N, classes), by ridge regression.
+
+    Another classifier's scores say much more about each sample than its label does (Ba and Caruana 2014, arXiv
+    1312.6184), so this needs fewer samples than a logistic regression on the same features.
+    """
+    features = features.astype(np.float64)
+    # A penalty has the effect of noise in the inputs. Some models give nearly the same features for all samples, and
+    # without this minimum the layer would amplify their tiny differences.
+    least_penalty = len(features) * FEATURE_NOISE**2 * np.square(features).mean()
+    ridge = RidgeCV(least_penalty * np.logspace(0, 3, 7), fit_intercept=has_bias).fit(features, logits)
+    return LinearLayer(ridge.coef_, np.zeros(logits.shape[1]) + ridge.intercept_)
+
+
+def _fit_logistic(
+    features: Floats, labels: Indices, weights: Floats, classes: int, inverse_penalty: float
+) -> LinearLayer:
+    center = features.mean(axis=0)
+    scale = np.sqrt(features.var(axis=0).sum()) or 1.0
+    # One faint, average sample of every class gives a finite, low score to the classes that do not occur.
+    inputs = np.concatenate([(features - center) / scale, np.zeros((classes, len(center)), features.dtype)])
+    targets = np.concatenate([labels, np.arange(classes)])
+    sample_weights = np.concatenate([weights, np.full(classes, 1 / classes)])
+    with warnings.catch_warnings(action="ignore", category=ConvergenceWarning):  # the limit bounds the time
+        fitted = LogisticRegression(C=inverse_penalty, max_iter=100).fit(inputs, targets, sample_weights)
+    weight = fitted.coef_ / scale
+    bias = fitted.intercept_ - weight @ center
+    if classes == 2:  # scikit-learn gives only the difference between the two scores
+        return LinearLayer(np.concatenate([-weight, weight]) / 2, np.concatenate([-bias, bias]) / 2)
+    return LinearLayer(weight, bias)

@@ -1,0 +1,210 @@
+"""Start a classifier from the best that is free: an output layer that is fitted on the frozen model's features.
+
+A random output layer takes most of a short job to learn, and meanwhile its gradients distort the pretrained features
+(Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the baseline that the plan shows.
+"""
+
+import math
+import time
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from threadpoolctl import threadpool_limits
+from torch import Tensor
+from torch.utils.flop_counter import FlopCounterMode
+
+from hydra_node.compute.data.feeds import MAX_INT32, collate
+from hydra_node.compute.data.sampler import Indices
+from hydra_node.compute.data.samples import LazySamples, Samples, SampleSource
+from hydra_node.compute.fidelity import eager
+from hydra_node.compute.spec import EngineSpec
+from hydra_node.datasets import sharded
+from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
+from hydra_node.models.draft import Draft, count_trainable
+from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.linear_probe import FOLDS, Floats, LinearLayer, LinearProbe, fit_probe, imitate
+from hydra_node.models.options import Note
+from hydra_node.models.preview import Preview, PreviewMetric
+
+MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
+MAX_OPERATIONS = 10**13
+"""Limits the forward passes to about a minute on a laptop. A limit on time would make the result vary between runs."""
+MIN_SAMPLES_PER_CLASS = 2  # on average
+TEMPERATURE = 4.0
+"""Divides the fitted scores, which changes no prediction. A layer that is already sure of its training samples sends
+almost no gradient into the model, whose features then stay as they are (Tomihari and Sato 2024, arXiv 2405.16747)."""
+PROGRESS_SECONDS = 10.0
+_SORTED_TEXTS = 512
+_PHOTOS_AT_ONCE = 4
+
+
+class FrozenOutputs(NamedTuple):
+    """What a classifier computes for N samples.
+
+    Attributes:
+        embeddings: The mean of the last hidden state over tokens or positions, of shape (N, width).
+        features: The input of the output layer, of shape (N, features). Most text models take it from one token.
+        labels: The samples' classes, of shape (N,).
+    """
+
+    embeddings: Floats
+    features: Floats
+    labels: Indices
+
+
+class WarmStart(NamedTuple):
+    """Whether a model's output layer `is_fitted`, and the `preview` if samples are held out."""
+
+    is_fitted: bool = False
+    preview: Preview | None = None
+
+
+def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, has_new_head: bool) -> WarmStart:
+    """Fit a classifier's new output layer in place, and score it beside a baseline. Only training samples are fitted.
+
+    Args:
+        model: The transformers model inside `drafted.module`.
+        drafted: A job that predicts one class for each sample.
+        data: The draft's stored samples.
+        note: Receives progress, and the reason if nothing is fitted.
+        has_new_head: False keeps the output layer, which an earlier training has fitted.
+    """
+    samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
+    training_rows, draws, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
+    classes = model.config.num_labels
+    if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
+        note(f"no baseline is fitted: {len(training_rows):,} samples are too few for {classes:,} classes")
+        return WarmStart()
+
+    note(f"running the model on {len(training_rows):,} samples, to fit a baseline")
+    train = run_frozen(model, drafted, samples, training_rows, note)
+    if not all(np.isfinite(each).all() and each.any() for each in (train.embeddings, train.features)):
+        note("no baseline is fitted: the model's features are zero or not finite")
+        return WarmStart()
+    layer = base_model.output_layer(model)
+    with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
+        baseline = fit_probe(train.embeddings, train.labels, draws, classes)
+        if has_new_head:
+            scores = _best_scores(train, draws, baseline)
+            if any(each.requires_grad for each in base_model.backbone_parameters(model)):
+                scores /= TEMPERATURE
+            _assign(layer, imitate(train.features, scores, has_bias=layer.bias is not None))
+    if not len(validation_rows):
+        return WarmStart(has_new_head)
+
+    held_out = run_frozen(model, drafted, samples, validation_rows, note)
+    start_logits = layer(torch.from_numpy(held_out.features)).detach().numpy()
+    baseline_logits = baseline.layer.logits(held_out.embeddings)
+    preview = Preview(
+        PreviewMetric.ACCURACY,
+        start=float(np.mean(start_logits.argmax(axis=1) == held_out.labels)),
+        baseline=float(np.mean(baseline_logits.argmax(axis=1) == held_out.labels)),
+        method="logistic regression on the model's mean embedding",
+        fitted_samples=len(training_rows),
+        scored_samples=len(validation_rows),
+    )
+    return WarmStart(has_new_head, preview)
+
+
+def run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
+    """Run a draft's `model` in torch on at least one of its `samples`, and return the outputs in the order of `rows`."""
+    positions: list[int] = []
+    outputs = []
+    reported = time.monotonic()
+    for places, batch in _batches(drafted, samples, rows):
+        positions.extend(places)
+        outputs.append(_forward(model, drafted, batch))
+        if time.monotonic() > reported + PROGRESS_SECONDS:
+            note(f"ran the model on {len(positions):,} of {len(rows):,} samples")
+            reported = time.monotonic()
+    order = np.argsort(positions)
+    return FrozenOutputs(*(np.concatenate(parts)[order] for parts in zip(*outputs, strict=True)))
+
+
+def _best_scores(train: FrozenOutputs, draws: Indices, baseline: LinearProbe) -> Floats:
+    """Return the scores of the better probe: usually the baseline for texts, and one on the features for photos."""
+    direct = fit_probe(train.features, train.labels, draws, classes=len(baseline.layer.bias))
+    if direct.loss < baseline.loss:
+        return direct.layer.logits(train.features)
+    return baseline.layer.logits(train.embeddings)
+
+
+def _assign(layer: Any, fitted: LinearLayer) -> None:
+    layer.weight.detach().copy_(torch.from_numpy(fitted.weight))
+    if layer.bias is not None:
+        layer.bias.detach().copy_(torch.from_numpy(fitted.bias))
+
+
+def _affordable(model: Any, drafted: Draft, samples: SampleSource) -> int:
+    """Return how many samples of average length take MAX_OPERATIONS."""
+    first = samples.take(np.zeros(1, np.int64))
+    with FlopCounterMode(display=False) as counter:
+        _forward(model, drafted, first)
+    operations: float = max(1, counter.get_total_flops())
+    if first.lengths is not None:
+        mean_length = sum(length * count for length, count in drafted.lengths.items()) / drafted.lengths.total()
+        operations *= mean_length / max(MIN_LENGTH, int(first.lengths[0]))
+    return int(MAX_OPERATIONS / operations)
+
+
+def _choose_rows(drafted: Draft, size: int, affordable: int) -> tuple[Indices, Indices, Indices]:
+    """Return the distinct rows that the job trains on first, how often it draws each, and some held-out rows."""
+    spec = EngineSpec.make(dataset=str(drafted.dataset), parameters=count_trainable(drafted.module), **drafted.schedule)
+    train, validation = LazySamples(size, lambda rows: Samples({"row": rows})).split(spec)
+    scored = validation.head(min(MAX_SCORED, affordable // 5)).read_all()
+    drawn = train.draw_first(spec, min(MAX_FITTED, affordable - len(scored), len(train)))
+    rows, draws = np.unique(drawn.tensors["row"], return_counts=True)
+    return rows, draws, np.sort(scored.tensors["row"])
+
+
+def _batches(drafted: Draft, samples: SampleSource, rows: Indices) -> Iterator[tuple[Indices, Samples]]:
+    """Yield small batches of similar length, each with the positions of its samples in `rows`."""
+    size = _SORTED_TEXTS if drafted.lengths else _PHOTOS_AT_ONCE
+    for start in range(0, len(rows), size):
+        read = samples.take(rows[start : start + size])
+        lengths = read.lengths_or_zeros()
+        longest_first = np.argsort(-lengths, kind="stable")
+        while len(longest_first):
+            count = math.ceil(MAX_TOKENS / max(1, lengths[longest_first[0]]))
+            places, longest_first = np.split(longest_first, [count])
+            yield start + places, read.take(places)
+
+
+def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
+    length = max(MIN_LENGTH, int(samples.lengths_or_zeros().max()))
+    batch = {}
+    for feed in drafted.feeds:
+        values = samples.tensors[feed.name]
+        if feed.is_sequence:
+            values = feed.pad(values, length)
+        batch[feed.name] = torch.tensor(values, dtype=torch.int64 if feed.dtype == "int32" else torch.float32)
+
+    seen: dict[str, Tensor] = {}
+    layer = base_model.output_layer(model)
+    with (
+        model.base_model.register_forward_hook(lambda _, inputs, output: seen.update(hidden=output[0])),
+        layer.register_forward_hook(lambda _, inputs, output: seen.update(features=inputs[0], scores=output)),
+        model.register_forward_hook(lambda _, inputs, output: seen.update(logits=output.logits)),
+        torch.no_grad(),
+        eager.controlled(draws=None),
+    ):
+        drafted.loss(model, batch)
+
+    features = seen["features"]
+    if features.dim() == 3:  # a decoder scores every token, and then selects one
+        selected = (seen["scores"] - seen["logits"][:, None]).abs().sum(dim=2).argmin(dim=1)
+        features = features[torch.arange(len(samples)), selected]
+    embeddings = _average_positions(seen.get("hidden", features), samples.lengths)
+    # Copies, because a view of one token would keep the hidden states of all.
+    return FrozenOutputs(embeddings.numpy().copy(), features.numpy().copy(), batch["label"].numpy())
+
+
+def _average_positions(hidden: Tensor, lengths: Indices | None) -> Tensor:
+    """Reduce hidden states of shape (B, tokens, width) or (B, width, ...) to (B, width), without the padding."""
+    if hidden.dim() != 3:
+        return hidden.reshape(*hidden.shape[:2], -1).mean(dim=2)
+    if lengths is None:
+        return hidden.mean(dim=1)
+    return torch.stack([states[:length].mean(dim=0) for states, length in zip(hidden, lengths, strict=True)])
