@@ -62,6 +62,11 @@ BENCHMARKS = (
         "what a lying trainer can do to a model",
         reads=(data.CENSUS, data.INTENTS, data.DIGIT_IMAGES, data.DIGIT_LABELS),
     ),
+    Benchmark(
+        "model_quality",
+        "the accuracy of default jobs against scikit-learn",
+        datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.PHOTOS),
+    ),
     Benchmark("batch_sizing", "simulated step time under each batch policy"),
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),

@@ -29,6 +29,7 @@ class JobData(NamedTuple):
         recipe: Its task and trainable weights.
         max_length: The tokens of its longest sample.
         adapters: Its initial LoRA matrices by name; the only initial weights that a merged model does not show.
+        trained: The names of the trainable parameters.
         columns: The columns of the source data.
         batches: The samples of each step, each as a source row and the sample's index within that row.
         held_out: The samples of the validation split, in the same form.
@@ -38,6 +39,7 @@ class JobData(NamedTuple):
     recipe: TransformersRecipe
     max_length: int
     adapters: dict[str, NDArray[np.float32]]
+    trained: frozenset[str]
     columns: Sequence[Column]
     batches: Iterable[list[tuple[Row, int]]]
     held_out: list[tuple[Row, int]]
@@ -77,4 +79,5 @@ def read_steps(
         [(rows[row], int(index)) for row, index in zip(each.tensors["row"], each.tensors["index"], strict=True)]
         for each in (*(train.draw(sampler, step) for step in steps), *validation.batches(len(validation)))
     )
-    return JobData(spec, recipe, program.manifest.max_length, adapters, source.columns, batches, held_out)
+    trained = frozenset(program.shapes())
+    return JobData(spec, recipe, program.manifest.max_length, adapters, trained, source.columns, batches, held_out)

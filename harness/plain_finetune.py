@@ -127,8 +127,9 @@ class PlainModel:
             assert not unexpected, unexpected
         elif self.settings.head_only:
             model.requires_grad_(False)
-        for parameter in head:
-            parameter.requires_grad_(True)
+        for name, parameter in self.model.named_parameters():
+            if parameter in set(head):  # the layers below a fitted output layer stay frozen
+                parameter.requires_grad_(name in self.data.trained)
 
     def _micro_batches(self, rows: Sequence[tuple[Row, int]]) -> Iterator[tuple[Example, int]]:
         """Yield model inputs of similar length, each with its number of predicted labels or tokens."""

@@ -64,6 +64,7 @@ class Simulation:
         waited: The seconds for which trainers waited for a certificate.
         trained_at: When they committed their latest step.
         found: The step in which the cheat was found.
+        committed_at: When each step was committed.
     """
 
     timing: AuditTiming
@@ -78,7 +79,7 @@ class Simulation:
     waited: float = 0.0
     trained_at: float = 0.0
     found: int | None = None
-    _committed_at: dict[int, float] = field(default_factory=dict)
+    committed_at: dict[int, float] = field(default_factory=dict)
     _step_ends_at: float | None = None
     _in_flight: tuple[float, CheckedPosition] | None = None
     _accused_at: float = math.inf
@@ -144,7 +145,7 @@ class Simulation:
             elif self._step_ends_at <= self.now:
                 number = len(self.steps)
                 self.steps.append(StepWork(number, number.to_bytes(32), self._batches()))
-                self.trained_at = self._committed_at[number] = self._step_ends_at
+                self.trained_at = self.committed_at[number] = self._step_ends_at
                 self._step_ends_at = None
                 self._begin_step(self.trained_at)
             else:
@@ -155,7 +156,7 @@ class Simulation:
             return False
         if self.cheating is Cheating.RACES:
             self._step_ends_at = now
-        elif not pace.is_lead_too_long(self._committed_at, self.head.step):
+        elif not pace.is_lead_too_long(self.committed_at, self.head.step):
             self._step_ends_at = now + self._step_seconds
         return self._step_ends_at is not None
 

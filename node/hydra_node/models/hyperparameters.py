@@ -49,7 +49,7 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
         return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
         # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
-        return Defaults(3, 32, 5e-4, 1000, short_job_lr=min(3e-3, 1.15 / width))
+        return Defaults(5, 32, 5e-4, 1000, short_job_lr=min(3e-3, 1.15 / width))
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:

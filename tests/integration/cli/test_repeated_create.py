@@ -17,6 +17,7 @@ from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.enums import Kind
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.roles.participant.escrow import escrow_fields
 from tests.support.chain.committee import CAMPAIGN, JOB, form_committee, skip_time
 from tests.support.chain.crashing_sender import CRASH_POINTS, CrashingOutbox
 from tests.support.commands import PASSWORD, Command, client_of, save, stored_digits
@@ -87,7 +88,7 @@ def test_canceling_an_unused_job_refunds_it_at_once(world: World, kind: Kind, ac
     job = client.escrow.job(number)
     waiting_fee = JOB.validator_fee * (job.ended_at - job.started_at) // JOB.duration // 2 if accepted else 0
     assert client.token.balance_of(client.address) - before == JOB.reward - waiting_fee
-    shown = handle._escrow_fields()
+    shown = escrow_fields(client, number)
     assert (shown["refundable_at"], shown["canceled_at"], shown["ended_at"]) == (None, job.ended_at, job.ended_at)
 
 

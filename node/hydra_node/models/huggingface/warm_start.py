@@ -79,7 +79,7 @@ def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: No
         return WarmStart()
 
     note(f"running the model on {len(training_rows):,} samples, to fit a baseline")
-    train = run_frozen(model, drafted, samples, training_rows, note)
+    train = _run_frozen(model, drafted, samples, training_rows, note)
     if not all(np.isfinite(each).all() and each.any() for each in (train.embeddings, train.features)):
         note("no baseline is fitted: the model's features are zero or not finite")
         return WarmStart()
@@ -94,7 +94,7 @@ def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: No
     if not len(validation_rows):
         return WarmStart(has_new_head)
 
-    held_out = run_frozen(model, drafted, samples, validation_rows, note)
+    held_out = _run_frozen(model, drafted, samples, validation_rows, note)
     start_logits = layer(torch.from_numpy(held_out.features)).detach().numpy()
     baseline_logits = baseline.layer.logits(held_out.embeddings)
     preview = Preview(
@@ -108,8 +108,8 @@ def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: No
     return WarmStart(has_new_head, preview)
 
 
-def run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
-    """Run a draft's `model` in torch on at least one of its `samples`, and return the outputs in the order of `rows`."""
+def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
+    """Run `model` in torch on at least one of the `samples`, and return the outputs in the order of `rows`."""
     positions: list[int] = []
     outputs = []
     reported = time.monotonic()

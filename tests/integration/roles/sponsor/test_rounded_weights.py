@@ -43,7 +43,8 @@ def describe_job(ipfs, program, rows) -> JobData:
     )
     initial = program.unflatten(program.read_parameters())
     adapters = {name: each for name, each in initial.items() if ".lora_A." in name}
-    return JobData(spec, saving.read_recipe(program), program.manifest.max_length, adapters, COLUMNS, batches, held_out)
+    recipe, trained = saving.read_recipe(program), frozenset(program.shapes())
+    return JobData(spec, recipe, program.manifest.max_length, adapters, trained, COLUMNS, batches, held_out)
 
 
 @pytest.mark.slow

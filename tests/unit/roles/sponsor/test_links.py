@@ -1,6 +1,8 @@
 """`job create` chooses the mode, the local steps and the codec from the model and the links."""
 
+import itertools
 import time
+from functools import partial
 from unittest import mock
 
 import pytest
@@ -11,14 +13,15 @@ from hydra_node.compute.engine.profiler import is_overhead_bound, measure
 from hydra_node.compute.optim.optimizers import Optimizer
 from hydra_node.compute.spec import InvalidSpecError, TrainingSpec, parse
 from hydra_node.models import phones
-from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, schedule
+from hydra_node.models.hyperparameters import FROM_SCRATCH, apply_overrides, finetuning_defaults, schedule
 from hydra_node.models.options import InvalidRequestError, TrainingOptions
+from hydra_node.models.recipe import Task
 from hydra_node.protocol.jobs.estimate import estimate
-from hydra_node.roles.sponsor.jobs.links import MIN_OUTER_STEPS, Links, exchange_seconds
+from hydra_node.roles.sponsor.jobs.links import MIN_OUTER_STEPS, Links
 from tests.support.training.digits import digits_samples, digits_spec
 from tests.support.training.programs import digits_program
 
-SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000)
+SPEC = digits_spec("data", seed=1, steps=10_007, global_batch=32, parameters=15_000, seats=2)
 CLOSED = Links("home", is_closed=True)
 
 
@@ -35,36 +38,72 @@ def test_an_open_job_on_home_links_differs_from_a_lan_job_only_in_its_codec(spee
     assert chosen(Links("home", max_lr=1.0), speed) == SPEC.replace(codec="int8")
 
 
-@pytest.mark.parametrize("speed", [5, 50, 400])
+@pytest.mark.parametrize("speed", [10, 50, 400])
 def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int) -> None:
     spec = chosen(CLOSED, speed)
     computing = spec.global_batch / spec.min_trainers / speed
-    assert spec.codec == "int4" and computing / (computing + exchange_seconds(spec)) > 0.9
-    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers, spec.seats)
+    assert spec.codec == "int4" and computing / (computing + CLOSED.exchange_seconds(spec, 2)) > 0.9
+    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
     assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
 
 
 def test_a_large_swarm_takes_more_local_steps_because_it_shares_a_relay() -> None:
-    few, many = (SPEC.replace(min_trainers=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
+    few, many = (SPEC.replace(min_trainers=n, seats=n, global_batch=16 * n, parameters=1_000_000) for n in (4, 64))
     assert chosen(CLOSED, 20, many).inner_steps > 3 * chosen(CLOSED, 20, few).inner_steps
     terms = TrainingTerms(1, 10**9, SPEC.steps, 1, seats=64)
     assert estimate(many, terms, 20, 0, 1).slow_link_seconds > 3 * estimate(few, terms, 20, 0, 1).slow_link_seconds
 
 
-@pytest.mark.parametrize(
-    ("choices", "rows", "batch"),
-    [
-        ({"min_trainers": 1}, 9600, 64),
-        ({"min_trainers": 6}, 9600, 192),
-        ({"min_trainers": 6}, 960, 96),
-        ({"min_trainers": 6, "batch": 48}, 9600, 48),
-    ],
-)
-def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, rows: int, batch: int) -> None:
-    fields = schedule(TrainingOptions(**choices), FROM_SCRATCH, rows, validation=0, parameters=1000)
-    assert fields["global_batch"] == batch
+def planned(task: Task, rows: int, samples_per_s: float, links: Links, **choices) -> TrainingSpec:
+    """Plan LoRA for a model like SmolLM2-135M, or for a classifier like MiniLM."""
+    options = TrainingOptions(lora=8, **choices)
+    width, parameters = (576, 2_500_000) if task.generates else (384, 400_000)
+    fields = schedule(options, finetuning_defaults(task, options, width), rows, 0, parameters)
+    spec = TrainingSpec.make(**SPEC.to_dict() | fields | {"parameters": parameters})
+    return chosen(links._replace(options=options), samples_per_s, spec)
+
+
+@pytest.mark.parametrize(("rows", "batch", "seats"), [(960, 64, 4), (9600, 128, 8), (960_000, 512, 32)])
+def test_the_batch_and_the_seats_grow_with_the_data(rows: int, batch: int, seats: int) -> None:
+    fields = schedule(TrainingOptions(), FROM_SCRATCH, rows, validation=0, parameters=1000)
+    assert (fields["global_batch"], fields["seats"]) == (batch, seats)
     assert fields["steps"] * batch == FROM_SCRATCH.epochs * rows
+
+
+@pytest.mark.parametrize("links", [Links("home"), CLOSED])
+def test_demanding_more_trainers_than_the_data_can_use_does_not_change_the_training(links: Links) -> None:
+    crowd = planned(Task.TEXT_CLASSIFICATION, 900, 40, links, min_trainers=16)
+    assert crowd.replace(min_trainers=2, seats=4) == planned(Task.TEXT_CLASSIFICATION, 900, 40, Links("home"))
+
+
+def test_a_job_has_no_seats_that_would_only_wait_for_the_links() -> None:
+    fast, slow = (planned(Task.TEXT_CLASSIFICATION, 10_000, speed, Links("home")) for speed in (4000, 4))
+    assert (fast.seats, slow.seats) == (4, 16)
+    assert planned(Task.TEXT_CLASSIFICATION, 10_000, 40, CLOSED).seats == 16
+
+
+def test_the_sponsor_may_set_the_seats_but_not_below_the_trainers_to_start() -> None:
+    assert [each and each.seats for each in CLOSED.choose(SPEC, 1e6, {"seats": 7})] == [7, 7]
+    with pytest.raises(InvalidSpecError, match="needs 2 trainers"):
+        CLOSED.choose(SPEC, 100, {"seats": 1})
+
+
+@pytest.mark.parametrize("links", [Links("lan"), Links("home"), CLOSED])
+@pytest.mark.parametrize(("task", "speed"), [(Task.TEXT_CLASSIFICATION, 36), (Task.CAUSAL_LM, 0.7)])
+def test_no_step_exceeds_two_minutes_whoever_comes(links: Links, task: Task, speed: float) -> None:
+    for rows, min_trainers in itertools.product((300, 10**4, 10**5, 10**6), (1, 2, 6, 16, 50, 64)):
+        spec = planned(task, rows, speed, links, min_trainers=min_trainers)
+        assert all(links.step_seconds(spec, speed, count) <= 120 for count in range(min_trainers, spec.seats + 1))
+        assert spec.steps * spec.global_batch >= rows
+
+
+def test_shorter_steps_keep_what_the_sponsor_chose() -> None:
+    slow = partial(planned, Task.CAUSAL_LM, 10**5, 0.001, Links("home"))
+    assert (slow().global_batch, slow().seats) == (2, 2), "one sample each"
+    assert slow(batch=100).global_batch == 100
+    assert slow(steps=7).steps == 7
+    assert slow(lr=0.0123).optimizer.lr == 0.0123
 
 
 @pytest.mark.parametrize(
@@ -77,7 +116,7 @@ def test_more_trainers_get_a_larger_batch_of_the_same_samples(choices: dict, row
     ],
 )
 def test_local_steps_raise_the_learning_rate_only_as_far_as_allowed(links: Links, lr: float) -> None:
-    spec = apply_overrides(SPEC.replace(min_trainers=4), {"optimizer": {"name": "adamw", "lr": 0.001}})
+    spec = apply_overrides(SPEC.replace(seats=4), {"optimizer": {"name": "adamw", "lr": 0.001}})
     optimizer = chosen(links, 50, spec).to_dict()["optimizer"]
     assert optimizer["lr"] == lr
     assert (optimizer["eps"] > 1e-5) == (lr == 0.002), "only a doubled rate is damped"
@@ -123,7 +162,7 @@ def test_the_alternative_is_what_asking_for_it_gives() -> None:
 
 
 def test_a_slow_enough_model_needs_no_local_steps() -> None:
-    assert chosen(CLOSED, 0.5) == SPEC
+    assert chosen(CLOSED, 5) == SPEC.replace(codec="int8")
 
 
 @pytest.mark.parametrize("steps", [40, 59, 300, 1001])

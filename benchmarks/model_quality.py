@@ -1,0 +1,269 @@
+"""How good a default job's model is, beside what scikit-learn gives for nothing.
+
+    python -m benchmarks.model_quality DATA... --rows N --seeds K --json OUT [--speedup]
+
+Each file or folder is a case. For each seed, its distinct rows are shuffled, a test set is put aside, and N of the rest
+are the user's data. The planner makes a default job for home links from them, and equal trainers run it in this
+process, in exact arithmetic. The metric is the exported model's `accuracy` on the test set, or its `loss` for chats.
+
+- `baseline` is gradient boosting for tables, and otherwise a tuned logistic regression on the frozen model's mean
+  embedding. It learns from all N rows, whereas a job holds some out.
+- `start` is the job's model before its first step.
+- `two` has two trainers.
+- `crowd` has 16 volunteers, of whom as many train as the job has seats. Its plan equals that of `two`, so if both are
+  asked for, only the crowd's run is made and counts for both. They would differ by clipping and rounding:
+  `--separately` runs each.
+- `closed` names the 16 as its trainers, which allows local steps. It runs only on request.
+
+`--speedup` simulates the time of `crowd` and `closed` (see `support.home_time`), against one such home that takes the
+open job's steps alone. The target is that job's final validation accuracy, less one point. `speedup` is the ratio of
+the times at which they first reach the target, or 0 if the swarm never does. `throughput` compares the whole jobs.
+"""
+
+import argparse
+import functools
+import itertools
+import math
+import tempfile
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import NamedTuple
+
+import numpy as np
+
+from benchmarks.support import free_baselines, home_time, lockstep_swarm, result
+from benchmarks.support.lockstep_swarm import StepCost
+from harness.offline import offline_ipfs
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, evaluate_model
+from hydra_node.compute.engine.profiler import build_model_within_memory
+from hydra_node.compute.inputs import open_program, open_samples
+from hydra_node.compute.optim.optimizers import Vector
+from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.columns import Column, Row, with_role
+from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.saving import save_model
+from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
+from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
+from hydra_node.roles.sponsor.jobs.inputs import JobInputs
+from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
+from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+
+MODE = result.Mode.PAID
+VOLUNTEERS = 16
+TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+PHOTO_MODEL = "facebook/dinov2-small"
+CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+TEST_ROWS, CHAT_TEST_ROWS = 2000, 100
+EVALUATIONS = 10
+TIMED_STEPS = 6  # of one home alone; the first loads the kernels
+UNITS = {"accuracy": "share", "loss": "nats", "time": "s", "time to target": "s", "speedup": "x", "throughput": "x"}
+
+
+class Contender(StrEnum):
+    BASELINE = "baseline"
+    START = "start"
+    TWO = "two"
+    CROWD = "crowd"
+    CLOSED = "closed"
+
+
+class Figure(NamedTuple):
+    contender: str
+    metric: str
+    value: float
+
+
+class Run(NamedTuple):
+    """A finished job. Its `curve` maps numbers of steps to the validation accuracy, and is empty unless needed."""
+
+    plan: JobPlan
+    parameters: Vector
+    costs: list[StepCost]
+    curve: dict[int, float]
+
+
+@dataclass
+class Trial:
+    """One case with one seed."""
+
+    ipfs: IpfsClient
+    columns: Sequence[Column]
+    train: list[Row]
+    test: list[Row]
+    seed: int
+    arguments: argparse.Namespace
+
+    def figures(self) -> Iterator[Figure]:
+        """Run the contenders that were asked for."""
+        wanted = self.arguments.contenders
+        if Contender.BASELINE in wanted and any(each.kind == "category" for each in with_role(self.columns, "label")):
+            yield Figure(Contender.BASELINE, "accuracy", self._baseline())
+        if Contender.START in wanted:
+            yield Figure(Contender.START, *self._score(self._open_plan, parameters=None))
+        shares_a_run = Contender.CROWD in wanted and not self.arguments.separately
+        if Contender.TWO in wanted and not shares_a_run:
+            yield Figure(Contender.TWO, *self._score(self._open_plan, self._run(self._open_plan, 2).parameters))
+        if Contender.CROWD in wanted:
+            score = self._score(self._open_plan, self._crowd.parameters)
+            if Contender.TWO in wanted and shares_a_run:
+                yield Figure(Contender.TWO, *score)
+            yield Figure(Contender.CROWD, *score)
+        if Contender.CLOSED in wanted or self.arguments.speedup:
+            yield Figure(Contender.CLOSED, *self._score(self._closed.plan, self._closed.parameters))
+        if self.arguments.speedup:
+            yield from self._speedups()
+
+    @property
+    def _model(self) -> str:
+        kinds = {column.kind for column in with_role(self.columns, "input")}
+        if self.arguments.model:
+            return str(self.arguments.model)
+        if not with_role(self.columns, "label"):
+            return CHAT_MODEL
+        if "image" in kinds:
+            return PHOTO_MODEL
+        return TEXT_MODEL if "text" in kinds else "mlp"
+
+    @functools.cached_property
+    def _open_plan(self) -> JobPlan:
+        return self._plan(trainers=[])
+
+    @functools.cached_property
+    def _crowd(self) -> Run:
+        return self._run(self._open_plan, VOLUNTEERS)
+
+    @functools.cached_property
+    def _closed(self) -> Run:
+        return self._run(self._plan([f"0x{number + 1:040x}" for number in range(VOLUNTEERS)]), VOLUNTEERS)
+
+    def _store(self, rows: Sequence[Row]) -> str:
+        return str(sharded.write(self.ipfs, self.columns, rows, license_name="none"))
+
+    def _plan(self, trainers: list[str]) -> JobPlan:
+        data = _import(self.ipfs, self._store(self.train))  # anew, so that no statistic of a column knows the test set
+        options = TrainingOptions(seed=self.seed, image_size=self.arguments.image_size)
+        request = JobRequest(model=self._model, data=str(data.cid), links="home", training=options)
+        planned = plan(request, JobInputs({"data": str(data.cid)}, None, trainers), self.ipfs, _ignore)
+        spec = planned.spec
+        steps = f"{spec.steps} x {spec.inner_steps} steps of {spec.global_batch // spec.inner_steps}"
+        print(f"  {steps}, lr {spec.optimizer.lr:g}, {spec.codec}, {spec.seats} seats", flush=True)
+        return planned
+
+    def _run(self, planned: JobPlan, volunteers: int, max_steps: int | None = None) -> Run:
+        spec = planned.spec
+        program = open_program(self.ipfs, spec)
+        train, validation = open_samples(self.ipfs, program).split(spec)
+        model = build_model_within_memory(program)
+        steps = lockstep_swarm.train(model, train, min(volunteers, spec.seats))
+        milestones = {math.ceil(spec.steps * part / EVALUATIONS) for part in range(EVALUATIONS + 1)}
+        costs, curve = [], {}
+        for done in range((max_steps or spec.steps) + 1):
+            if done:
+                costs.append(next(steps))
+            if done in milestones and not max_steps:
+                if self.arguments.speedup:
+                    curve[done] = evaluate_model(model, validation).accuracy
+                print(f"  step {done} of {spec.steps}", curve.get(done, ""), flush=True)
+        return Run(planned, model.vector(), costs, curve)
+
+    def _score(self, planned: JobPlan, parameters: Vector | None) -> tuple[str, float]:
+        """Return the name and the value of the test metric, at the initial weights if there are no `parameters`."""
+        program = open_program(self.ipfs, planned.spec)
+        if parameters is None:
+            parameters = program.read_parameters()
+        checkpoint = self.ipfs.add(checkpoint_buffers(program, parameters, step=0))
+        trained = TrainedModel(None, planned.spec, checkpoint, is_own=True)
+        [outcome] = measure(self.ipfs, [trained], Holdout(self._store(self.test), (), ReadOptions()), _ignore)
+        return outcome.metric.name.lower(), outcome.overall.score.value
+
+    def _baseline(self) -> float:
+        if self._model == "mlp":
+            return free_baselines.boosting_accuracy(self.columns, self.train, self.test)
+        # The untrained job's export has the pretrained weights, and a processor with the job's image size.
+        program = open_program(self.ipfs, self._open_plan.spec)
+        with tempfile.TemporaryDirectory() as folder:
+            save_model(program, program.read_parameters(), Path(folder), is_own=True)
+            return free_baselines.probe_accuracy(folder, self.columns, self.train, self.test)
+
+    def _speedups(self) -> Iterator[Figure]:
+        steps = self._open_plan.spec.steps
+        target = self._crowd.curve[steps] - 0.01
+        alone = home_time.alone(steps, self._run(self._open_plan, 1, min(steps, TIMED_STEPS)).costs[1:])
+        alone_to_target = seconds_to_reach(self._crowd.curve, alone, target)
+        yield Figure("one", "time", alone[-1])
+        yield Figure("one", "time to target", alone_to_target)
+        for contender, run in ((Contender.CROWD, self._crowd), (Contender.CLOSED, self._closed)):
+            times = home_time.together(run.plan, run.costs, self.seed)
+            yield Figure(contender, "time", times[-1])
+            yield Figure(contender, "throughput", alone[-1] / times[-1])
+            if to_target := seconds_to_reach(run.curve, times, target):  # 0 if the untrained model is that good
+                yield Figure(contender, "speedup", alone_to_target / to_target)
+
+
+def seconds_to_reach(curve: dict[int, float], times: Sequence[float], target: float) -> float:
+    """Interpolate when the accuracy first reaches `target`, given both by the number of steps. Infinite if never."""
+    if curve[0] >= target:
+        return 0.0
+    for before, after in itertools.pairwise(curve):
+        if curve[after] >= target:
+            return float(np.interp(target, [curve[before], curve[after]], [times[before], times[after]]))
+    return math.inf
+
+
+def split(data: sharded.DatasetReader, rows: int, test_rows: int | None, seed: int) -> tuple[list[Row], list[Row]]:
+    """Return at most `rows` random rows (0 for all), and a test set that shares no input with them."""
+    inputs = [column for column in data.columns if column.role in ("input", "prompt")] or data.columns
+    distinct = list({row_key(inputs, row): row for row in data}.values())
+    shuffled = [distinct[index] for index in np.random.default_rng(seed).permutation(len(distinct))]
+    rows = rows or len(shuffled)
+    limit = test_rows or (TEST_ROWS if with_role(data.columns, "label") else CHAT_TEST_ROWS)
+    held_out = min(limit, max(len(shuffled) // 5, len(shuffled) - rows))
+    return shuffled[held_out : held_out + rows], shuffled[:held_out]
+
+
+def _import(ipfs: IpfsClient, source: str) -> sharded.DatasetReader:
+    options = ReadOptions(keep_unused=False, personal_data="keep")
+    return sharded.open_dataset(ipfs, importing.create(ipfs, source, options, license_name="none", report=_ignore))
+
+
+def _ignore(_: object) -> None:
+    """Drop a note that is meant for a sponsor."""
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("data", nargs="+", type=Path)
+    parser.add_argument("--rows", type=int, default=1000, help="rows to learn from; 0 for all but the test set")
+    parser.add_argument("--test-rows", type=int, help=f"default: up to {TEST_ROWS}, or {CHAT_TEST_ROWS} chats")
+    parser.add_argument("--seeds", type=int, default=1)
+    parser.add_argument("--model", help=f"default: mlp, {TEXT_MODEL}, {PHOTO_MODEL} or {CHAT_MODEL}")
+    parser.add_argument("--image-size", type=int, help="for all contenders; half the side takes a quarter of the time")
+    parser.add_argument("--contenders", nargs="+", type=Contender, default=set(Contender) - {Contender.CLOSED})
+    parser.add_argument("--separately", action="store_true")
+    parser.add_argument("--speedup", action="store_true")
+    parser.add_argument("--json", type=Path)
+    arguments = parser.parse_args(argv)
+    MODE.announce()
+
+    values = defaultdict(list)
+    for path, seed in itertools.product(arguments.data, range(1, arguments.seeds + 1)):
+        with tempfile.TemporaryDirectory() as folder, offline_ipfs(Path(folder)) as ipfs:
+            data = _import(ipfs, str(path))
+            train, test = split(data, arguments.rows, arguments.test_rows, seed)
+            print(f"{path.name}, seed {seed}: {len(train):,} rows, and {len(test):,} to test", flush=True)
+            for contender, metric, value in Trial(ipfs, data.columns, train, test, seed, arguments).figures():
+                print(f"{contender:>10}: {metric} {value:.4f}", flush=True)
+                values[path.name, contender, metric, UNITS.get(metric, "")].append(value)
+                rows = [result.row(*key, each) | {"mean": float(np.mean(each))} for key, each in values.items()]
+                result.write(arguments.json, "model_quality", rows, ["scikit-learn"], mode=MODE)
+
+
+if __name__ == "__main__":
+    main()
