@@ -27,7 +27,7 @@ class Defaults:
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
     applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
-    typical L2 norm of one sample's gradient, where that is known.
+    typical L2 norm of one sample's gradient, where that is known. Local steps may raise the rate to `max_local_lr`.
     """
 
     epochs: float
@@ -36,6 +36,7 @@ class Defaults:
     max_validation: int
     short_job_lr: float = 0.0
     sample_grad_norm: float = math.inf
+    max_local_lr: float = 0.0
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -49,7 +50,10 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
         return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
         # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
-        return Defaults(5, 32, 5e-4, 1000, short_job_lr=min(3e-3, 1.15 / width))
+        highest_lr = min(3e-3, 1.15 / width)
+        # A fitted output layer leaves less to catch up on, and more to lose.
+        short_job_lr = highest_lr / 2 if task is Task.TEXT_CLASSIFICATION else highest_lr
+        return Defaults(5, 32, 5e-4, 1000, short_job_lr=short_job_lr, max_local_lr=highest_lr)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:

@@ -43,7 +43,7 @@ def test_home_links_compute_most_of_the_time_and_send_100_times_less(speed: int)
     spec = chosen(CLOSED, speed)
     computing = spec.global_batch / spec.min_trainers / speed
     assert spec.codec == "int4" and computing / (computing + CLOSED.exchange_seconds(spec, 2)) > 0.9
-    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers)
+    terms = TrainingTerms(1, 10**9, spec.steps, spec.min_trainers, spec.seats)
     assert 100 * estimate(spec, terms, speed, 0, 1).upload_bytes < estimate(SPEC, terms, speed, 0, 1).upload_bytes
     assert 1 <= spec.steps * spec.global_batch / (SPEC.steps * SPEC.global_batch) < 1.05
 
