@@ -80,7 +80,7 @@ def upscale(canvases: Tensor, grids: Tensor, resample: int | None) -> Tensor:
 
 def _interpolation_matrices(grids: Tensor, side: int, resample: int | None) -> Tensor:
     """Return the weight of each stored pixel in each output pixel, of shape (B, 1, output, stored)."""
-    first, step, stored = grids.reshape(-1, 3, 1, 1).split(1, dim=1)
+    first, step, stored = torch.split(grids.reshape(-1, 3, 1, 1), 1, dim=1)
     pixels = torch.arange(side, dtype=grids.dtype)
     positions = first + step * pixels.unsqueeze(1)
     distances = (positions - pixels).abs()
