@@ -32,6 +32,7 @@ from hydra_node.compute.exact.fused.instructions import (
     VECTOR_BYTES,
 )
 from hydra_node.compute.exact.fused.simd import (
+    AVX512,
     BYTES,
     FLOATS,
     FOUR_INTS,
@@ -40,7 +41,7 @@ from hydra_node.compute.exact.fused.simd import (
     WEBASSEMBLY,
     Register,
     Variable,
-    dot_pairs,
+    add_pair_products,
     join,
     kernel,
     loop,
@@ -187,14 +188,24 @@ def quantize(packed: Register, stage: Register, pairs: Register) -> None:
         (packed + (index + 1) * VECTOR_BYTES).store(pair)
 
 
+def _tile_rows() -> int:
+    """Return how many rows of a matrix product are summed at once, in registers. It does not affect the result."""
+    if target_has(AVX512):
+        # A row is one register. Two multiply-accumulates (VNNI) can start in each cycle and take about four,
+        # so with fewer than eight sums the processor would wait.
+        return 8
+    # Elsewhere, the sums fill half of the registers: WebAssembly on x86 has 16 of 128 bits, AVX2 has 16 of 256 bits,
+    # and ARM has 32 of 128 bits.
+    return 2 if target_has(WEBASSEMBLY) else 4
+
+
 @kernel
 def multiply_panels(tile: Register, left: Register, right: Register, rows: Register, pairs: Register) -> None:
     """Write the dot products of `rows` rows of one packed panel with the 16 rows of another, one vector for each."""
     with loop(rows.constant(LANES)) as row:
         (tile + row * VECTOR_BYTES).store(tile.constant(0, FLOATS))
     block_pairs = c.BLOCK // 2
-    # The sums of these rows fill half of the 16 registers of x86, of which WebAssembly uses 128 bits and AVX2 256.
-    tile_rows = 2 if target_has(WEBASSEMBLY) else 4
+    tile_rows = _tile_rows()
     with loop((pairs + (block_pairs - 1)) >> int(math.log2(block_pairs))) as block:
         count = minimum(pairs - block * block_pairs, block_pairs)
         right_block = right + block * PACKED_BLOCK_BYTES
@@ -203,9 +214,9 @@ def multiply_panels(tile: Register, left: Register, right: Register, rows: Regis
             dots = [Variable(tile.constant(0, INTS)) for _ in range(tile_rows)]
             with loop(count + 1, start=1) as pair:
                 columns = (right_block + pair * VECTOR_BYTES).load(INTS)
-                for offset, dot in enumerate(dots):
-                    factor = (left_block + pair * VECTOR_BYTES + 4 * offset).load_repeated(INTS)
-                    dot.set(dot.get() + dot_pairs(factor, columns))
+                sums = add_pair_products([dot.get() for dot in dots], left_block + pair * VECTOR_BYTES, columns)
+                for dot, updated in zip(dots, sums, strict=True):
+                    dot.set(updated)
             for offset, dot in enumerate(dots):
                 total = tile + (group * tile_rows + offset) * VECTOR_BYTES
                 left_scale = (left_block + 4 * offset).load_repeated(FLOATS)

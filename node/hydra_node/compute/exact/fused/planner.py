@@ -165,7 +165,7 @@ def plan(
     *,
     cache_weights: bool = True,
 ) -> ExecutionPlan:
-    """Return a graph's plan for a CPU, which is cached while the graph exists. See `execution.memory_bytes`."""
+    """Return a graph's plan for a CPU, which is cached while the graph exists. See `backends.memory_bytes`."""
     encodings = encodings or {}
     frozen = {name: encodings.get(name, Encoding.FLOAT32) for name in graph.inputs if name in frozen_names}
     key = _Weights(frozenset(frozen.items()), cache_weights)

@@ -23,24 +23,26 @@ from numba.extending import lower_builtin
 from hydra_node.compute.exact.fused.functions import ExactFunction, Expression
 from hydra_node.compute.exact.fused.instructions import LANES
 
-_INT32, _INT64 = ir.IntType(32), ir.IntType(64)
+_INT16, _INT32, _INT64 = ir.IntType(16), ir.IntType(32), ir.IntType(64)
 FLOATS = ir.VectorType(ir.FloatType(), LANES)
 DOUBLES = ir.VectorType(ir.DoubleType(), LANES)
 INTS = ir.VectorType(_INT32, LANES)
 LONGS = ir.VectorType(_INT64, LANES)
-SHORTS = ir.VectorType(ir.IntType(16), LANES)
+SHORTS = ir.VectorType(_INT16, LANES)
 BYTES = ir.VectorType(ir.IntType(8), LANES)
 FOUR_INTS = ir.VectorType(_INT32, 4)
 
+AVX512 = "+avx512bw"
+"""The feature by which `target_has` recognizes AVX-512 with instructions for int16."""
 WEBASSEMBLY = "+simd128"
 """The feature by which `target_has` recognizes the build for browsers."""
 
 _ARITHMETIC = {"+": "add", "-": "sub", "*": "mul", "/": "div"}
 _BITWISE = {"&": "and_", "|": "or_", "^": "xor", "<<": "shl", ">>": "ashr"}
 
-# x86 and WebAssembly have an instruction for `dot_pairs`: its feature, its name in LLVM, and its lanes.
+# x86 and WebAssembly have an instruction for `_dot_pairs`: its feature, its name in LLVM, and its lanes.
 _PAIR_INSTRUCTIONS = (
-    ("+avx512bw", "llvm.x86.avx512.pmaddw.d.512", 16),
+    (AVX512, "llvm.x86.avx512.pmaddw.d.512", 16),
     ("+avx2", "llvm.x86.avx2.pmadd.wd", 8),
     ("+sse2", "llvm.x86.sse2.pmadd.wd", 4),
     (WEBASSEMBLY, "llvm.wasm.dot", 4),
@@ -196,26 +198,48 @@ def join(parts: Sequence[Register]) -> Register:
 
 def target_has(feature: str) -> bool:
     """Return whether the processor for which Numba compiles has a feature, such as "+avx2"."""
-    _, _, features = cpu_target.target_context.codegen().magic_tuple()
+    triple, _, features = cpu_target.target_context.codegen().magic_tuple()
+    if feature == "+sse2" and triple.startswith("x86_64"):
+        return True  # Numba lists no features for its "generic" processor
     return feature in features.split(",")
 
 
-def dot_pairs(left: Register, right: Register) -> Register:
-    """Read each lane as two int16, multiply them pairwise, and add the two products."""
+def add_pair_products(sums: Sequence[Register], factors: Register, columns: Register) -> list[Register]:
+    """Return the int32 `sums` after two more terms of a matrix product.
+
+    Args:
+        sums: One vector for each row of the product.
+        factors: The address of one pair of int16 for each row.
+        columns: A pair of int16 in each lane. A lane of a sum grows by the dot product of this pair with its row's.
+    """
     for feature, name, width in _PAIR_INSTRUCTIONS:
         if target_has(feature):
-            shorts = ir.VectorType(ir.IntType(16), 2 * width)
-            parts = []
-            for first in range(0, LANES, width):
-                pieces = [each.shuffle(each, range(first, first + width)) for each in (left, right)]
-                operands = [piece.convert("bitcast", shorts).value for piece in pieces]
-                parts.append(left._call(name, ir.VectorType(_INT32, width), *operands))
-            return join(parts)
-    # LLVM recognizes this form as a widening multiplication, which ARM has.
-    shorts, products = ir.VectorType(ir.IntType(16), 2 * LANES), ir.VectorType(_INT32, 2 * LANES)
-    wide_left, wide_right = (each.convert("bitcast", shorts).convert("sext", products) for each in (left, right))
-    product = wide_left * wide_right
-    return product.shuffle(product, range(0, 2 * LANES, 2)) + product.shuffle(product, range(1, 2 * LANES, 2))
+            return [
+                total + _dot_pairs(name, width, (factors + 4 * row).load_repeated(INTS), columns)
+                for row, total in enumerate(sums)
+            ]
+    # ARM has no dot product of int16. It can multiply a vector by one lane of another and add the widened result
+    # (SMLAL by element), so the two halves of each pair take turns. Integer sums are the same in any order.
+    row_halves = factors.load(ir.VectorType(_INT16, 2 * len(sums)))
+    column_halves = columns.convert("bitcast", ir.VectorType(_INT16, 2 * LANES))
+    totals = list(sums)
+    for half in range(2):
+        column = column_halves.shuffle(column_halves, range(half, 2 * LANES, 2)).convert("sext", INTS)
+        for row in range(len(totals)):
+            factor = row_halves.shuffle(row_halves, [2 * row + half] * LANES).convert("sext", INTS)
+            totals[row] += column * factor
+    return totals
+
+
+def _dot_pairs(instruction: str, width: int, left: Register, right: Register) -> Register:
+    """Read each lane as two int16, multiply them pairwise, and add the two products, `width` lanes at a time."""
+    shorts = ir.VectorType(_INT16, 2 * width)
+    parts = []
+    for first in range(0, LANES, width):
+        pieces = [each.shuffle(each, range(first, first + width)) for each in (left, right)]
+        operands = [piece.convert("bitcast", shorts).value for piece in pieces]
+        parts.append(left._call(instruction, ir.VectorType(_INT32, width), *operands))
+    return join(parts)
 
 
 def kernel(emit: Callable[..., Register | None], result: Any = types.none) -> Callable[..., Any]:
