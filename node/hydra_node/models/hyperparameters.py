@@ -114,11 +114,7 @@ def schedule(
     """
     train = samples - validation
     batch = options.batch or min(_default_batch(options, defaults), train)
-    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
-    epochs = options.epochs or max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / train))
-    total = train * epochs
-    if not options.epochs:
-        total = max(total, train + sum(repeats))  # or the repeats would crowd out rows of the largest group
+    total = train * options.epochs if options.epochs else _default_samples(defaults, batch, train, repeats)
     if not options.batch and not options.steps:
         batch = max(batch, min(_critical_batch(total), train))
         if options.browsers:
@@ -166,6 +162,18 @@ def limit_batch(spec: Spec, options: TrainingOptions, max_batch: float) -> Spec:
     seats = max(spec.min_trainers, min(spec.seats, MIN_SEATS, batch), int(spec.seats * fraction))
     optimizer = spec.optimizer.to_dict() | {"lr": lr, "warmup": _warmup_steps(steps)}
     return spec.make(**spec.to_dict() | {"global_batch": batch, "steps": steps, "seats": seats, "optimizer": optimizer})
+
+
+def _default_samples(defaults: Defaults, batch: int, train: int, repeats: Sequence[int]) -> float:
+    """Return how many samples a job draws in all, from `train` samples with these `repeats`."""
+    # Balancing loses its effect once a model has memorized the repeated samples (Sagawa et al. 2020, arXiv 1911.08731).
+    # Epochs therefore count Kish's effective sample size, which is `train` if nothing is repeated.
+    draws = train + sum(repeats)
+    squared_draws = train + sum((2 * earlier + 1) * count for earlier, count in enumerate(repeats, 1))
+    effective = draws**2 / squared_draws
+    # Small datasets get more epochs, since a new head or adapter needs some dozens of steps.
+    epochs = max(defaults.epochs, min(MAX_DEFAULT_EPOCHS, MIN_STEPS * batch / effective))
+    return max(epochs * effective, draws)  # a shorter job would miss rows of the largest group
 
 
 def apply_overrides(spec: EngineSpec, overrides: Mapping[str, Any]) -> EngineSpec:

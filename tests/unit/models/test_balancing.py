@@ -11,6 +11,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models.balancing import count_draws, find_groups
+from hydra_node.models.hyperparameters import Defaults, schedule
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.splitting import EncodedRow, split_rows
 from hydra_node.roles.sponsor.jobs.training_data import gather
@@ -47,6 +48,12 @@ def test_a_tiny_group_has_a_bounded_weight(capsys, largest, rows, draws):
 def test_the_many_samples_of_one_long_row_do_not_earn_a_full_share():
     draws = count_draws(np.repeat([0, 2], [100, 10]), np.arange(110).clip(max=100), seed=1)
     assert draws[100:].sum() == 20
+
+
+@pytest.mark.parametrize(("epochs", "repeats", "steps"), [(10, [], 1000), (10, [100] * 8, 360), (1, [100] * 8, 180)])
+def test_a_default_job_counts_epochs_by_the_effective_size_but_reaches_every_row(epochs, repeats, steps):
+    defaults = Defaults(epochs=epochs, batch=10, lr=0.1, max_validation=0)
+    assert schedule(TrainingOptions(batch=10), defaults, 1000, 0, 1, repeats=repeats)["steps"] == steps
 
 
 def test_a_spec_cannot_repeat_samples_that_do_not_exist():
