@@ -32,7 +32,7 @@ MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
 """Limits the forward passes to about a minute on a laptop. A limit on time would make the result vary between runs."""
 MIN_SAMPLES_PER_CLASS = 2  # on average
-TEMPERATURE = 4.0
+TEMPERATURE = 3.0
 """Divides the fitted scores, which changes no prediction. A layer that is already sure of its training samples sends
 almost no gradient into the model, whose features then stay as they are (Tomihari and Sato 2024, arXiv 2405.16747)."""
 PROGRESS_SECONDS = 10.0
