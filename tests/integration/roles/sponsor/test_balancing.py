@@ -24,11 +24,11 @@ def client(tmp_path, seen) -> Client:
 
 @pytest.fixture
 def census() -> JobRequest:
-    """Return a request to learn from 450 men and 50 women."""
+    """Return a request to learn from 2,000 people. With a handful of rows in a group, its score is mostly chance."""
     rows = pd.read_csv(require_data(data.CENSUS)).sample(frac=1, random_state=0)
-    test, pool = rows[:3000], rows[3000:]
-    training = pd.concat([pool[pool.sex == "Male"][:450], pool[pool.sex == "Female"][:50]], ignore_index=True)
-    return JobRequest(model="mlp", data=training, test=test.reset_index(drop=True), group_by=["sex"])
+    rows = rows.reset_index(drop=True)
+    test, training = rows[:3000], rows[3000:5000].reset_index(drop=True)
+    return JobRequest(model="mlp", data=training, test=test, group_by=["sex"])
 
 
 def test_the_suggested_flags_lift_the_worst_group_of_the_census(client, census, seen, tmp_path):
@@ -48,4 +48,4 @@ def test_a_paid_plan_warns_of_a_published_column_and_of_rows_that_it_cannot_reac
     training = TrainingOptions(balance_by=["sex", "label"], epochs=1)
     plan = client.plan_job(replace(census, columns=ReadOptions(drop=["sex"]), training=training))
     [warning] = (each.message for each in seen if "in that column public" in each.message)
-    assert "'sex'" in warning and "would need --epochs 3" in plan.message
+    assert "'sex'" in warning and "would need --epochs 2" in plan.message
