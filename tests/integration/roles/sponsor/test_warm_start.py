@@ -1,0 +1,84 @@
+"""A classifier starts from a fitted output layer, and its plan shows what is free."""
+
+import numpy as np
+import pytest
+
+from harness.planning import plan_request
+from harness.single_process import accuracy
+from hydra_node.compute.data.samples import split_order
+from hydra_node.compute.inputs import open_program, open_samples
+from hydra_node.datasets import images, sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.models.compiler import draft_model
+from hydra_node.models.huggingface import base_model, warm_start
+from hydra_node.models.options import TrainingOptions
+from hydra_node.models.saving import save_model as export
+from hydra_node.roles.sponsor.jobs import summary
+from tests.support.training.pretrained import save_model
+
+pytestmark = pytest.mark.slow
+
+LABEL = Column("label", "category", "label", names=("negative", "positive"))
+ROWS = 120
+
+
+def texts(ipfs, flipped=()):
+    def text(row: int) -> str:
+        digits = (("very", "film")[int(digit)] for digit in f"{row // 2:b}")
+        return " ".join([*digits, *[("bad", "good")[row % 2]] * 8, "!" * (row % 2)])
+
+    rows = [{"text": text(row), "label": (row + (row in flipped)) % 2} for row in range(ROWS)]
+    return sharded.write(ipfs, [Column("text", "text"), LABEL], rows, license_name="none")
+
+
+def photos(ipfs):
+    pixels = (np.full((16, 16, 3), (200 * (row % 2), row, 50), np.uint8) for row in range(ROWS))
+    rows = [{"image": images.encode(each), "label": row % 2} for row, each in enumerate(pixels)]
+    return sharded.write(ipfs, [Column("image", "image", shape=(16, 16, 3)), LABEL], rows, license_name="none")
+
+
+def draft(ipfs, model, data, **options):
+    return draft_model(ipfs, str(model), data, TrainingOptions(**options), lambda _: None)
+
+
+@pytest.mark.parametrize(("kind", "data"), [("bert", texts), ("gpt2", texts), ("vit", photos), ("resnet", photos)])
+def test_the_untrained_job_has_the_score_that_its_plan_shows(ipfs, tmp_path, kind, data) -> None:
+    options = TrainingOptions(head_only=True, validation_split=0.25)
+    planned = plan_request(ipfs, model=str(save_model(kind, tmp_path)), data=str(data(ipfs)), training=options)
+    program = open_program(ipfs, planned.spec)
+    _, validation = open_samples(ipfs, program).split(planned.spec)
+    assert accuracy(program, program.read_parameters(), validation) == planned.preview.start > 0.9
+    assert planned.preview.baseline > 0.9
+
+    shown = str(summary.show_unpriced(planned, lambda _: None, ""))
+    assert f"{planned.preview.baseline:.3f} for scikit-learn's logistic regression" in shown
+    assert "up to 4 trainers can help" in shown and "--local is faster than this job" in shown
+    slow = str(summary.show_unpriced(planned._replace(samples_per_s=0.1), lambda _: None, ""))
+    assert "--local is faster" not in slow and "a pause can wait" in slow
+
+
+def test_the_fit_never_sees_a_held_out_label(ipfs, tmp_path) -> None:
+    model = save_model("bert", tmp_path)
+    first = draft(ipfs, model, texts(ipfs))
+    held_out = split_order(1, ROWS).indices(0, first.preview.scored_samples)
+    rows = [sample["row"] for sample in sharded.open_dataset(ipfs, first.dataset).take(held_out)]
+    second = draft(ipfs, model, texts(ipfs, flipped=rows))
+    assert base_model.output_layer(first.module).weight.equal(base_model.output_layer(second.module).weight)
+    assert second.preview.start == pytest.approx(1 - first.preview.start)
+
+
+def test_a_head_that_knows_the_classes_is_scored_and_kept(ipfs, tmp_path) -> None:
+    planned = plan_request(ipfs, model=str(save_model("bert", tmp_path / "base")), data=str(texts(ipfs)))
+    program = open_program(ipfs, planned.spec)
+    (tmp_path / "trained").mkdir()
+    export(program, program.read_parameters(), tmp_path / "trained", is_own=True)
+    preview = draft(ipfs, tmp_path / "trained", texts(ipfs, flipped=range(ROWS))).preview
+    assert preview.start < 0.1 and preview.baseline > 0.9
+
+
+@pytest.mark.parametrize(("operations", "is_fitted"), [(3_000_000, True), (1, False)])
+def test_a_costly_model_is_fitted_on_fewer_samples_or_none(ipfs, tmp_path, monkeypatch, operations, is_fitted) -> None:
+    monkeypatch.setattr(warm_start, "MAX_OPERATIONS", operations)
+    drafted = draft(ipfs, save_model("bert", tmp_path), texts(ipfs), head_only=True)
+    assert drafted.module.bert.pooler.dense.weight.requires_grad != is_fitted
+    assert drafted.preview.fitted_samples < ROWS / 2 if is_fitted else drafted.preview is None
