@@ -148,16 +148,16 @@ def schedule(
 def limit_batch(spec: Spec, options: TrainingOptions, max_batch: float) -> Spec:
     """Halve a synchronous spec's batch until it is at most `max_batch`, and take more steps at a lower rate instead.
 
-    Every trainer keeps at least one sample, and what the sponsor has set in `options` stays as it is. Halving makes
-    the result insensitive to noise in the measured speed from which `max_batch` follows.
+    Every trainer keeps at least one sample, and a job whose `options` set the batch or the steps stays as it is.
+    Halving makes the result insensitive to noise in the measured speed from which `max_batch` follows.
     """
     batch = spec.global_batch
     while batch > max(max_batch, spec.min_trainers):
         batch = max(batch // 2, spec.min_trainers)
-    if options.batch or batch == spec.global_batch:
+    if options.batch or options.steps or batch == spec.global_batch:
         return spec
     fraction = batch / spec.global_batch
-    steps = options.steps or math.ceil(spec.steps / fraction)
+    steps = math.ceil(spec.steps / fraction)
     lr = options.lr or float(f"{spec.optimizer.lr * math.sqrt(fraction):.1e}")
     seats = max(spec.min_trainers, min(spec.seats, MIN_SEATS, batch), int(spec.seats * fraction))
     optimizer = spec.optimizer.to_dict() | {"lr": lr, "warmup": _warmup_steps(steps)}

@@ -13,7 +13,7 @@ _ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2,
 
 
 def save_model(kind: str, folder: Path, **config: object) -> Path:
-    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `t5`, `vit` or `resnet` model."""
+    """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `t5`, `vit`, `resnet` or other tiny model."""
     torch.manual_seed(0)
     text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
     settings = {
@@ -22,6 +22,8 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
         "gpt2": {"n_embd": 16, "n_layer": 1, "n_head": 2} | text,
         "t5": {"vocab_size": 257, "d_model": 16, "d_ff": 32, "num_layers": 1, "num_heads": 2},
         "vit": _ENCODER | {"image_size": 16, "patch_size": 8},
+        "clip": {"vision_config": _ENCODER | {"image_size": 16, "patch_size": 8}, "text_config": _ENCODER | text},
+        "swiftformer": {"image_size": 16, "depths": [1], "embed_dims": [16], "downsamples": [True]},
         "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
     }[kind]
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
@@ -37,7 +39,7 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
 
 
 def _processor(kind: str):
-    if kind in ("vit", "resnet"):
+    if kind in ("vit", "clip", "swiftformer", "resnet"):
         return transformers.ViTImageProcessorPil(size={"height": 16, "width": 16}, image_mean=[0.4, 0.5, 0.6])
     if kind in ("bert", "t5"):
         words = ["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", "good", "bad", "very", "film"]

@@ -285,7 +285,7 @@ def choose_lora_rank(model: Any) -> int:
     """Return the LoRA rank for a pretrained model, or 0 if it is small or mostly convolutional."""
 
     def weights_in(*kinds: type[nn.Module]) -> int:
-        layers = [layer for layer in model.base_model.modules() if isinstance(layer, kinds)]
+        layers = [layer for layer in backbone_of(model).modules() if isinstance(layer, kinds)]
         return sum(each.numel() for layer in layers for each in layer.parameters())
 
     if model.num_parameters() <= SMALL_MODEL or weights_in(nn.Linear, Conv1D) <= weights_in(nn.Conv2d):
@@ -293,15 +293,22 @@ def choose_lora_rank(model: Any) -> int:
     return DEFAULT_LORA_RANK
 
 
+def backbone_of(model: Any) -> Any:
+    """Return a model without its head. CLIP's and SigLIP's classifiers name themselves as their `base_model`."""
+    if model.base_model is model:
+        return getattr(model, "vision_model", model)
+    return model.base_model
+
+
 def backbone_parameters(model: Any) -> set[nn.Parameter]:
     """Return the parameters, with any adapters, that are not part of a model's head or pooler."""
-    return {each for name, each in model.base_model.named_parameters() if not name.startswith("pooler.")}
+    return {each for name, each in backbone_of(model).named_parameters() if not name.startswith("pooler.")}
 
 
 def freeze_hidden_head(model: Any) -> None:
     """Freeze the layers between the backbone and a fitted output layer.
 
-    At the learning rate of adapters, a dense layer changes so fast that it would undo the fit in a few steps.
+    The fitted weights are large, and amplify every change to these layers so much that a few steps would undo the fit.
     """
     kept = backbone_parameters(model) | set(output_layer(model).parameters())
     for parameter in set(model.parameters()) - kept:

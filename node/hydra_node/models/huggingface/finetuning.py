@@ -131,7 +131,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     stored = sharded.open_dataset(ipfs, dataset)
     with naming_the_architecture(drafted):
         started = warm_start(model, drafted, stored, note, has_new_head=not base_model.has_head(folder, task, names))
-    if started.is_fitted and (options.lora or options.head_only):
+    if started.is_fitted:
         base_model.freeze_hidden_head(model)
     return replace(drafted, preview=started.preview)
 

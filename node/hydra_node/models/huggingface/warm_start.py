@@ -6,7 +6,7 @@ A random output layer takes most of a short job to learn, and meanwhile its grad
 
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -40,6 +40,10 @@ _SORTED_TEXTS = 512
 _PHOTOS_AT_ONCE = 4
 
 
+class _CannotFitError(Exception):
+    """The model or the data does not allow a fit. The job can still train from a random output layer."""
+
+
 class FrozenOutputs(NamedTuple):
     """What a classifier computes for N samples.
 
@@ -71,18 +75,26 @@ def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: No
         note: Receives progress, and the reason if nothing is fitted.
         has_new_head: False keeps the output layer, which an earlier training has fitted.
     """
+    try:
+        return _fit_and_score(model, drafted, data, note, has_new_head)
+    except _CannotFitError as error:
+        note(f"no baseline is fitted: {error}")
+        return WarmStart()
+
+
+def _fit_and_score(
+    model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, has_new_head: bool
+) -> WarmStart:
     samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
     training_rows, draws, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
     classes = model.config.num_labels
     if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
-        note(f"no baseline is fitted: {len(training_rows):,} samples are too few for {classes:,} classes")
-        return WarmStart()
+        raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
 
     note(f"running the model on {len(training_rows):,} samples, to fit a baseline")
     train = _run_frozen(model, drafted, samples, training_rows, note)
     if not all(np.isfinite(each).all() and each.any() for each in (train.embeddings, train.features)):
-        note("no baseline is fitted: the model's features are zero or not finite")
-        return WarmStart()
+        raise _CannotFitError("the model's features are zero or not finite")
     layer = base_model.output_layer(model)
     with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
         baseline = fit_probe(train.embeddings, train.labels, draws, classes)
@@ -182,9 +194,10 @@ def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
         batch[feed.name] = torch.tensor(values, dtype=torch.int64 if feed.dtype == "int32" else torch.float32)
 
     seen: dict[str, Tensor] = {}
+    backbone = base_model.backbone_of(model)
     layer = base_model.output_layer(model)
     with (
-        model.base_model.register_forward_hook(lambda _, inputs, output: seen.update(hidden=output[0])),
+        backbone.register_forward_hook(lambda _, inputs, output: seen.update(hidden=output[0])),
         layer.register_forward_hook(lambda _, inputs, output: seen.update(features=inputs[0], scores=output)),
         model.register_forward_hook(lambda _, inputs, output: seen.update(logits=output.logits)),
         torch.no_grad(),
@@ -192,13 +205,22 @@ def _forward(model: Any, drafted: Draft, samples: Samples) -> FrozenOutputs:
     ):
         drafted.loss(model, batch)
 
-    features = seen["features"]
-    if features.dim() == 3:  # a decoder scores every token, and then selects one
-        selected = (seen["scores"] - seen["logits"][:, None]).abs().sum(dim=2).argmin(dim=1)
-        features = features[torch.arange(len(samples)), selected]
+    features = _select_features(seen)
     embeddings = _average_positions(seen.get("hidden", features), samples.lengths)
     # Copies, because a view of one token would keep the hidden states of all.
     return FrozenOutputs(embeddings.numpy().copy(), features.numpy().copy(), batch["label"].numpy())
+
+
+def _select_features(seen: Mapping[str, Tensor]) -> Tensor:
+    """Return the output layer's inputs (B, features) from which it computed the logits. Raises _CannotFitError."""
+    logits = seen["logits"]
+    if "scores" in seen and seen["scores"].shape[-1] == logits.shape[-1]:
+        # A decoder scores every token, and then selects one.
+        scores = seen["scores"].reshape(len(logits), -1, logits.shape[-1])
+        is_found, selected = (scores == logits[:, None]).all(dim=2).max(dim=1)
+        if is_found.all():
+            return seen["features"].reshape(*scores.shape[:2], -1)[torch.arange(len(logits)), selected]
+    raise _CannotFitError("the model's scores are not those of its last linear layer")
 
 
 def _average_positions(hidden: Tensor, lengths: Indices | None) -> Tensor:

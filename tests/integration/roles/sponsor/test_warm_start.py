@@ -41,7 +41,9 @@ def draft(ipfs, model, data, **options):
     return draft_model(ipfs, str(model), data, TrainingOptions(**options), lambda _: None)
 
 
-@pytest.mark.parametrize(("kind", "data"), [("bert", texts), ("gpt2", texts), ("vit", photos), ("resnet", photos)])
+@pytest.mark.parametrize(
+    ("kind", "data"), [("bert", texts), ("gpt2", texts), ("vit", photos), ("clip", photos), ("resnet", photos)]
+)
 def test_the_untrained_job_has_the_score_that_its_plan_shows(ipfs, tmp_path, kind, data) -> None:
     options = TrainingOptions(head_only=True, validation_split=0.25)
     planned = plan_request(ipfs, model=str(save_model(kind, tmp_path)), data=str(data(ipfs)), training=options)
@@ -55,6 +57,15 @@ def test_the_untrained_job_has_the_score_that_its_plan_shows(ipfs, tmp_path, kin
     assert "up to 4 trainers can help" in shown and "--local is faster than this job" in shown
     slow = str(summary.show_unpriced(planned._replace(samples_per_s=0.1), lambda _: None, ""))
     assert "--local is faster" not in slow and "a pause can wait" in slow
+
+
+def test_adapters_stay_out_of_an_output_layer_that_has_no_separate_backbone(ipfs, tmp_path) -> None:
+    drafted = draft(ipfs, save_model("clip", tmp_path), photos(ipfs), lora=2)
+    assert base_model.output_layer(drafted.module) is drafted.module.classifier
+
+
+def test_a_model_that_averages_two_heads_is_not_fitted(ipfs, tmp_path) -> None:
+    assert draft(ipfs, save_model("swiftformer", tmp_path), photos(ipfs)).preview is None
 
 
 def test_the_fit_never_sees_a_held_out_label(ipfs, tmp_path) -> None:

@@ -102,7 +102,7 @@ def test_shorter_steps_keep_what_the_sponsor_chose() -> None:
     slow = partial(planned, Task.CAUSAL_LM, 10**5, 0.001, Links("home"))
     assert (slow().global_batch, slow().seats) == (2, 2), "one sample each"
     assert slow(batch=100).global_batch == 100
-    assert slow(steps=7).steps == 7
+    assert (slow(steps=7).steps, slow(steps=7).global_batch) == (7, 16)
     assert slow(lr=0.0123).optimizer.lr == 0.0123
 
 
