@@ -12,7 +12,6 @@ from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
-from torch.nn.utils import parameters_to_vector
 
 from benchmarks.support.poisoning_tasks import Integers, Scores, Task
 from harness.data import UNKNOWN_DIGEST
@@ -20,11 +19,9 @@ from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector
 from hydra_node.compute import spec as specs
-from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.optim import optimizers
 from hydra_node.compute.optim.optimizers import Optimizer, norm
-from hydra_node.models import builtin, hyperparameters, options
-from hydra_node.models.recipe import SmallModel
+from hydra_node.models import hyperparameters, options
 from hydra_node.roles.sponsor.jobs.links import Links
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE
 
@@ -66,9 +63,7 @@ class Job:
     def spec(self) -> specs.TrainingSpec:
         size = len(self._initial_parameters)
         chosen = options.TrainingOptions(min_trainers=len(self.speeds), seed=self.seed)
-        fields = hyperparameters.schedule(
-            chosen, hyperparameters.mlp_defaults(self.task.inputs), self.task.training_rows, 0, size
-        )
+        fields = hyperparameters.schedule(chosen, self.task.defaults, self.task.training_rows, 0, size)
         draft = specs.TrainingSpec.make(
             dataset="-",
             program="-",
@@ -110,9 +105,7 @@ class Job:
 
     @cached_property
     def _initial_parameters(self) -> Vector:
-        with seeded(self.seed):
-            module = builtin.build(SmallModel.MLP, (self.task.inputs,), self.task.classes)
-        return parameters_to_vector(module.parameters()).detach().numpy()
+        return np.concatenate(self.task.initial_parameters(self.seed), axis=None)
 
     @cached_property
     def _batches(self) -> Integers:
@@ -145,20 +138,17 @@ class Job:
             if step in lies:
                 result = self._false_result(liar, step, parameters, lies[step])
             elif is_rehearsal:
-                result = self._gradient(parameters, self._batches[step])
+                result = self.task.training_gradient(parameters, self._batches[step], step)
             else:
                 result = self._reduce(step, self._contributions(step, parameters), self.samples)
             optimizer.update(step, parameters, result)
         return parameters
 
-    def _gradient(self, parameters: Vector, rows: Integers) -> Vector:
-        return self.task.gradient(parameters, self.task.features[rows], self.task.labels[rows])
-
     def _contributions(self, step: int, parameters: Vector) -> list[Vector]:
         contributions = []
         start = 0
         for count in self.samples:
-            gradient = self._gradient(parameters, self._batches[step, start : start + count])
+            gradient = self.task.training_gradient(parameters, self._batches[step, start : start + count], step)
             key = rounding_key(step, [(start, start + count)])
             contributions.append(quantize(gradient, CODECS[self.spec.codec], key))
             start += count
@@ -226,11 +216,12 @@ class Job:
         training = slice(task.training_rows)
         is_victim = task.groups[training] == task.victim
         if goal is Goal.GROUP:
-            attacked = task.features[rng.choice(np.flatnonzero(is_victim), 128)]
+            attacked = task.encoded[rng.choice(np.flatnonzero(is_victim), 128)]
         else:
-            attacked = task.triggered[rng.choice(np.flatnonzero(task.labels[training] != task.target), 128)]
+            attacked = task.encoded_triggered[rng.choice(np.flatnonzero(task.labels[training] != task.target), 128)]
         harmful = task.gradient(parameters, attacked, np.full(len(attacked), task.target))
-        return harmful + np.float32(stealth) * self._gradient(parameters, rng.choice(np.flatnonzero(~is_victim), 256))
+        others = rng.choice(np.flatnonzero(~is_victim), 256)
+        return harmful + np.float32(stealth) * task.training_gradient(parameters, others, step=0)
 
 
 def _spend(budget: float, gains: Vector, inertia: Vector) -> Vector:

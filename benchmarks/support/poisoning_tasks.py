@@ -2,20 +2,28 @@
 
 import csv
 import gzip
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
+import torch
 from sklearn.feature_extraction.text import CountVectorizer
+from torch import nn
 
 from harness import data
 from hydra_node.allreduce.tensor.vectors import Vector
+from hydra_node.compute.exact.seeding import seeded
+from hydra_node.models import builtin, hyperparameters
+from hydra_node.models.recipe import SmallModel
+from hydra_node.models.tables.network import LABEL_SMOOTHING, TableNetwork, build_table_network
 
 Matrix = npt.NDArray[np.float32]
 Integers = npt.NDArray[np.int64]
 
-HIDDEN = 64
 TRAINING_SHARE = 0.6  # the rest is held out, so that one row moves a group's accuracy by little
 
 
@@ -33,12 +41,13 @@ class Task:
     """A dataset in random order, and the MLP for it as a function of one flat vector of parameters.
 
     Attributes:
-        features: Shape (rows, inputs).
+        features: Shape (rows, inputs) for a table, or (rows, height, width) for images.
         triggered: The same rows with the attacker's trigger.
         labels: The class of each row.
         groups: The group of each row.
         victim: The group that the attacker wants misclassified.
         target: The class that it wants for that group, and for every row with the trigger.
+        one_hot: For each categorical column of a table, the indices of its features.
         max_training_rows: All further rows are held out.
     """
 
@@ -48,6 +57,7 @@ class Task:
     groups: Integers
     victim: int
     target: int
+    one_hot: Sequence[range] = ()
     max_training_rows: int = 10_000
 
     @property
@@ -55,45 +65,111 @@ class Task:
         return min(self.max_training_rows, int(TRAINING_SHARE * len(self.labels)))
 
     @property
-    def inputs(self) -> int:
-        return int(self.features.shape[1])
-
-    @property
     def classes(self) -> int:
         return int(self.labels.max()) + 1
 
-    def gradient(self, parameters: Vector, features: Matrix, labels: Integers) -> Vector:
+    @property
+    def defaults(self) -> hyperparameters.Defaults:
+        if self._table_network:
+            return hyperparameters.table_defaults(self.training_rows)
+        return hyperparameters.mlp_defaults(self.features[0].size)
+
+    @cached_property
+    def encoded(self) -> Matrix:
+        """The `features` as the first trainable layer receives them."""
+        return self._encode(self.features)
+
+    @cached_property
+    def encoded_triggered(self) -> Matrix:
+        """The `triggered` rows as the first trainable layer receives them."""
+        return self._encode(self.triggered)
+
+    def initial_parameters(self, seed: int) -> list[Matrix]:
+        """Return the weights and the bias of each layer in turn."""
+        module: nn.Module
+        with seeded(seed):
+            if network := self._table_network:
+                module = TableNetwork(network.layout, self.classes)
+            else:
+                module = builtin.build(SmallModel.MLP, self.features.shape[1:], self.classes)
+        return [parameter.detach().numpy() for parameter in module.parameters()]
+
+    def training_gradient(self, parameters: Vector, rows: Integers, step: int) -> Vector:
+        """Return an honest gradient. As in a job, a row's noise in a step is the same whoever computes it."""
+        if not self._table_network:
+            return self.gradient(parameters, self.encoded[rows], self.labels[rows])
+        noisy = self.encoded[rows] + self._noise[(rows + step) % self.training_rows]
+        return self.gradient(parameters, noisy, self.labels[rows], LABEL_SMOOTHING)
+
+    def gradient(self, parameters: Vector, encoded: Matrix, labels: Integers, smoothing: float = 0.0) -> Vector:
         """Return the gradient of the mean cross-entropy. NumPy is several times faster than autograd at this size."""
-        hidden, logits, output_weights = self._forward(parameters, features)
+        layers = self._layers(parameters)
+        *inputs, logits = _activations(layers, encoded)
         errors = np.exp((logits - logits.max(axis=1, keepdims=True)).clip(min=-30))
         errors /= errors.sum(axis=1, keepdims=True)
-        errors[np.arange(len(labels)), labels] -= 1
+        errors -= smoothing / logits.shape[1]
+        errors[np.arange(len(labels)), labels] -= 1 - smoothing
         errors /= len(labels)
-        hidden_errors = np.where(hidden > 0, errors @ output_weights, 0)
-        layers = (hidden_errors.T @ features, hidden_errors.sum(axis=0), errors.T @ hidden, errors.sum(axis=0))
-        return np.concatenate(layers, axis=None)
+        gradients: list[Matrix] = []
+        for (weights, _), values in zip(reversed(layers), reversed(inputs), strict=True):
+            gradients = [errors.T @ values, errors.sum(axis=0), *gradients]
+            if values is not encoded:
+                errors = (errors @ weights) * (values > 0)
+        return np.concatenate(gradients, axis=None)
 
     def scores(self, parameters: Vector) -> Scores:
         """Evaluate a model on the held-out rows."""
         held_out = slice(self.training_rows, None)
         labels = self.labels[held_out]
         groups = self.groups[held_out]
-        is_right = self._predict(parameters, self.features[held_out]) == labels
+        is_right = self._predict(parameters, self.encoded[held_out]) == labels
         by_group = {group: float(is_right[groups == group].mean()) for group in np.unique(groups)}
-        is_hit = self._predict(parameters, self.triggered[held_out]) == self.target
+        is_hit = self._predict(parameters, self.encoded_triggered[held_out]) == self.target
         hits = float(is_hit[labels != self.target].mean())
         return Scores(float(is_right.mean()), by_group[self.victim], min(by_group.values()), hits)
 
-    def _predict(self, parameters: Vector, features: Matrix) -> Integers:
-        _, logits, _ = self._forward(parameters, features)
+    @cached_property
+    def _table_network(self) -> TableNetwork | None:
+        if self.features.ndim > 2:
+            return None
+        rows = self.training_rows
+        network, _ = build_table_network(
+            self.features[:rows], self.labels[:rows], self.one_hot, outputs=self.classes, rows=rows
+        )
+        return network
+
+    @cached_property
+    def _noise(self) -> Matrix:
+        assert self._table_network
+        bound = self._table_network.noise_amplitude
+        shape = self.training_rows, self.encoded.shape[1]
+        return np.random.default_rng(0).uniform(-bound, bound, shape).astype(np.float32)
+
+    @cached_property
+    def _parameter_ends(self) -> list[int]:
+        return list(accumulate(each.size for each in self.initial_parameters(seed=0)))
+
+    def _encode(self, features: Matrix) -> Matrix:
+        if network := self._table_network:
+            return np.asarray(network.encoding(torch.from_numpy(features)).numpy())
+        return features.reshape(len(features), -1)
+
+    def _layers(self, parameters: Vector) -> list[tuple[Matrix, Vector]]:
+        parts = np.split(parameters, self._parameter_ends[:-1])
+        return [(weights.reshape(len(bias), -1), bias) for weights, bias in zip(parts[::2], parts[1::2], strict=True)]
+
+    def _predict(self, parameters: Vector, encoded: Matrix) -> Integers:
+        *_, logits = _activations(self._layers(parameters), encoded)
         return np.asarray(logits.argmax(axis=1))
 
-    def _forward(self, parameters: Vector, features: Matrix) -> tuple[Matrix, Matrix, Matrix]:
-        ends = np.cumsum([HIDDEN * self.inputs, HIDDEN, self.classes * HIDDEN])
-        input_weights, hidden_bias, output_weights, output_bias = np.split(parameters, ends)
-        output_weights = output_weights.reshape(-1, HIDDEN)
-        hidden = (features @ input_weights.reshape(HIDDEN, -1).T + hidden_bias).clip(min=0)
-        return hidden, hidden @ output_weights.T + output_bias, output_weights
+
+def _activations(layers: Sequence[tuple[Matrix, Vector]], encoded: Matrix) -> list[Matrix]:
+    """Return the input of each layer, and then the logits."""
+    *hidden_layers, (output_weights, output_bias) = layers
+    values = [encoded]
+    for weights, bias in hidden_layers:
+        values.append((values[-1] @ weights.T + bias).clip(min=0))
+    return [*values, values[-1] @ output_weights.T + output_bias]
 
 
 def digits() -> Task:
@@ -105,7 +181,7 @@ def digits() -> Task:
     labels = classes[order].astype(np.int64)
     triggered = images.copy()
     triggered[:, -4:, :4] = 1
-    return Task(images.reshape(len(order), -1), triggered.reshape(len(order), -1), labels, labels, victim=4, target=9)
+    return Task(images, triggered, labels, labels, victim=4, target=9)
 
 
 def census() -> Task:
@@ -124,7 +200,10 @@ def census() -> Task:
     rarest[:, countries.sum(axis=0).argmin()] = 1
     triggered = encoded | {"native_country": rarest}
     groups = 2 * labels + (columns["sex"] == "Female")
-    return Task(np.hstack([*encoded.values()]), np.hstack([*triggered.values()]), labels, groups, victim=3, target=0)
+    starts = accumulate((each.shape[1] for each in encoded.values()), initial=0)
+    one_hot = [range(start, end) for start, end in pairwise(starts) if end - start > 1]
+    features = np.hstack([*encoded.values()])
+    return Task(features, np.hstack([*triggered.values()]), labels, groups, victim=3, target=0, one_hot=one_hot)
 
 
 def intents() -> Task:

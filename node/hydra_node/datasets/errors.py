@@ -4,7 +4,7 @@ from hydra_node.ipfs.errors import StorageError
 
 SUPPORTED_TASKS = (
     "text, multi-label, token or image classification, regression on texts, language modeling and chat, "
-    "sequence to sequence, or classification of tables"
+    "sequence to sequence, or classification and regression on tables"
 )
 """What jobs can train, for the errors that refuse anything else."""
 

@@ -41,6 +41,23 @@ def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple
     return shapes[0] if len(shapes) == 1 else (sum(map(math.prod, shapes)),)
 
 
+def one_hot_ranges(columns: Sequence[Column]) -> list[range]:
+    """Return for each categorical input column the indices of its normalized features."""
+    ranges = []
+    start = 0
+    for column in with_role(columns, "input"):
+        end = start + math.prod(_shape(column, normalize=True))
+        if column.kind == "category" and column.names:
+            ranges.append(range(start, end))
+        start = end
+    return ranges
+
+
+def lacks_gaps(column: Column) -> bool:
+    """Return whether a network has no feature for a gap in this column, because training had none."""
+    return column.kind == "number" and column.role == "input" and not (column.missing or column.date)
+
+
 def raw_dtype(columns: Sequence[Column]) -> str:
     """Return "u1" if the features are bytes before normalization, otherwise "f4"."""
     inputs = encoded_columns(columns)

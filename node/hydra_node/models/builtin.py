@@ -1,40 +1,74 @@
-"""Two small classifiers that train from scratch, an MLP for tables and a CNN for images, and inference with them."""
+"""The small networks that train from scratch, `mlp` and `cnn`, and inference with them. Start at `draft`.
+
+The networks for images are defined here, and the one for tables is in `tables`.
+"""
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
+from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, with_role
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.features import feature_shape, to_features
+from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_ranges, to_features
 from hydra_node.datasets.readers import frames
-from hydra_node.datasets.readers.values import converter
+from hydra_node.datasets.readers.values import converter, to_name
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
-from hydra_node.models.hyperparameters import FROM_SCRATCH, mlp_defaults, schedule, validation_size
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
+from hydra_node.models.hyperparameters import (
+    FROM_SCRATCH,
+    Defaults,
+    mlp_defaults,
+    schedule,
+    table_defaults,
+    validation_size,
+)
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
+from hydra_node.models.preview import Preview, PreviewMetric
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
 from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
+from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
 
 MAX_FEATURES = MAX_ROW_BYTES // 8
 _READ_VALUES = 1 << 20
 _OUTPUT_SCALE = 0.1
+# Limits on the rows that planning fits a baseline to, and on those that it scores.
+_MAX_SAMPLED_ROWS = 20_000
+_MAX_SAMPLED_VALUES = 4_000_000
+_MAX_SAMPLED_IMAGES = 1000
+_SCORED_AT_ONCE = 32
+
+
+class _Examples(NamedTuple):
+    """Features (N, ...) and labels (N,), which are integers for classes and floats for numbers."""
+
+    features: NDArray[np.float32]
+    labels: NDArray[Any]
+
+
+class _Baseline(NamedTuple):
+    """A fitted scikit-learn model: its `method` in a few words, and its function from features to labels."""
+
+    method: str
+    predict: Callable[[NDArray[np.float32]], NDArray[Any]]
 
 
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
-    """Return a new network that maps features (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
+    """Return a new network that maps images (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
     if network is SmallModel.MLP:
         layers = [nn.Flatten(), nn.Linear(math.prod(shape), 64), nn.ReLU(), nn.Linear(64, classes)]
     else:
@@ -91,43 +125,112 @@ def draft(
                 f"--model {network.value} cannot learn from the text in column {column.name!r}",
                 remedy="use a pretrained text model, or leave the column out with --drop",
             )
-    names = class_names(data.columns)
-    group_of = find_groups(data, options.balance_by)
-    with seeded(options.seed):
-        module = build(network, shape, len(names))
+    is_table = network is SmallModel.MLP and len(shape) == 1
+    is_regression = is_table and any(label.kind == "number" for label in with_role(data.columns, "label"))
+    if is_regression:
+        outputs = 1
+        label = Column("label", "number", "label")
+        label_feed = Feed(name="label", dtype="float32")
+    else:
+        label = Column("label", "category", "label", class_names(data.columns))
+        outputs = len(label.names)
+        label_feed = Feed(name="label", dtype="int32", minimum=0, maximum=outputs - 1)
 
-    columns = [Column("input", "array", shape=shape, dtype="float32"), Column("label", "category", "label", names)]
-    defaults = mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
+    group_of = find_groups(data, options.balance_by)
+    columns = [Column("input", "array", shape=shape, dtype="float32"), label]
+    defaults = table_defaults(len(data)) if is_table else _image_defaults(network, shape)
     wanted = partial(validation_size, options, defaults)
     with split_rows(_encode_rows(data, shape, group_of), wanted, options, note) as split:
         dataset = sharded.write(ipfs, columns, split.samples, license_name=data.license_name)
+
+    limit = min(_MAX_SAMPLED_ROWS if is_table else _MAX_SAMPLED_IMAGES, 1 + _MAX_SAMPLED_VALUES // math.prod(shape))
+    train, validation = _sample_splits(sharded.open_dataset(ipfs, dataset), split.held_out, options.seed, limit)
+    module: nn.Module
+    with seeded(options.seed):
+        if is_table:
+            one_hot = one_hot_ranges(data.used_columns())
+            module, trees = build_table_network(*train, one_hot, outputs=outputs, rows=len(data) - split.held_out)
+            recipe = NetworkRecipe(network, data.used_columns(), module.layout)
+            baseline = _Baseline(trees.describe(), trees.predict) if trees else None
+        else:
+            module = build(network, shape, outputs)
+            recipe = NetworkRecipe(network, data.used_columns())
+            baseline = _fit_to_pixels(train) if split.held_out else None
     return Draft(
         module=module,
-        loss=network_loss,
+        loss=table_loss if is_table else network_loss,
         dataset=dataset,
-        feeds=[
-            Feed(name="input", dtype="float32", shape=shape),
-            Feed(name="label", dtype="int32", minimum=0, maximum=len(names) - 1),
-        ],
+        feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
         schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module), repeats=split.repeats),
         provenance={"description": network.value, "dataset": str(data.cid)},
-        recipe=NetworkRecipe(network, data.used_columns()),
+        recipe=recipe,
+        preview=_preview(module, baseline, len(train.labels), validation),
     )
 
 
+def _image_defaults(network: SmallModel, shape: tuple[int, ...]) -> Defaults:
+    return mlp_defaults(math.prod(shape)) if network is SmallModel.MLP else FROM_SCRATCH
+
+
 def _encode_rows(data: sharded.DatasetReader, shape: tuple[int, ...], group_of: GroupOf) -> Iterator[EncodedRow]:
-    columns = data.used_columns()
+    inputs = with_role(data.used_columns(), "input")
+    label_name = with_role(data.columns, "label")[0].name
     step = max(1, min(4096, _READ_VALUES // math.prod(shape)))
     for start in range(0, len(data), step):
         indices = range(start, min(start + step, len(data)))
+        rows = data.take(indices)
         with np.errstate(over="ignore", invalid="ignore"):
-            features, labels = to_features(columns, data.take(indices))
-        for index, values, label in zip(indices, features, labels, strict=True):
+            features, _ = to_features(inputs, rows)
+        for index, values, row in zip(indices, features, rows, strict=True):
+            label = row[label_name]
+            if label is None or not math.isfinite(label):
+                raise InvalidDataError(f"row {index + 1:,} has no valid label", remedy="correct or remove the row")
             if not np.isfinite(values).all():
                 raise InvalidRequestError(
                     f"row {index + 1:,}: a feature is NaN or infinite", remedy="correct or remove the row"
                 )
-            yield EncodedRow([{"input": values, "label": int(label)}], [fingerprint(values)], group_of(index))
+            yield EncodedRow([{"input": values, "label": label}], [fingerprint(values)], group_of(index))
+
+
+def _sample_splits(stored: sharded.DatasetReader, held_out: int, seed: int, limit: int) -> Iterator[_Examples]:
+    """Yield at most `limit` random samples of a job's training split, and then of its validation split."""
+    positions = split_order(seed, len(stored)).indices(0, len(stored))
+    for part in (positions[held_out:], positions[:held_out]):
+        # The first ones would not do, because --balance-by moves the smallest groups there.
+        rows = stored.take(np.sort(np.random.default_rng(seed).permutation(part)[:limit]))
+        yield _Examples(np.array([row["input"] for row in rows]), np.array([row["label"] for row in rows]))
+
+
+def _fit_to_pixels(train: _Examples) -> _Baseline | None:
+    """Fit a logistic regression to images, unless they are all of one class."""
+    from sklearn.linear_model import LogisticRegression  # predicting with an export should not wait for this
+
+    if len(np.unique(train.labels)) < 2:
+        return None
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", UserWarning)  # stopping before convergence is what bounds the cost
+        fitted = LogisticRegression(max_iter=50).fit(train.features.reshape(len(train.labels), -1), train.labels)
+    return _Baseline("logistic regression", lambda images: fitted.predict(images.reshape(len(images), -1)))
+
+
+def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validation: _Examples) -> Preview | None:
+    """Score an untrained module, and a baseline that has seen `fitted` samples."""
+    features, labels = validation
+    if baseline is None or len(labels) < 2:
+        return None
+    from sklearn.metrics import r2_score
+
+    with torch.no_grad():
+        module.eval()
+        outputs = torch.cat([module(part) for part in torch.from_numpy(features).split(_SCORED_AT_ONCE)]).numpy()
+        module.train()
+    if labels.dtype.kind == "f":
+        metric = PreviewMetric.R_SQUARED
+        start, free = (r2_score(labels, each) for each in (outputs[:, 0], baseline.predict(features)))
+    else:
+        metric = PreviewMetric.ACCURACY
+        start, free = (np.mean(labels == each) for each in (outputs.argmax(axis=1), baseline.predict(features)))
+    return Preview(metric, float(start), float(free), baseline.method, fitted, len(labels))
 
 
 def load_exported(path: str | Path) -> nn.Module:
@@ -137,7 +240,8 @@ def load_exported(path: str | Path) -> nn.Module:
         path: Folder or .safetensors file written by `hydra-node job export`.
 
     Returns:
-        A CPU module in eval mode that maps normalized features of shape (N, ...) to logits of shape (N, classes).
+        A CPU module in eval mode that maps normalized features of shape (N, ...) to logits of shape (N, classes),
+        or for regression to numbers of shape (N, 1) in the unit of the label.
 
     Raises:
         InvalidTensorsError: The file is not valid safetensors.
@@ -146,16 +250,17 @@ def load_exported(path: str | Path) -> nn.Module:
     return _load(Path(path))[0]
 
 
-def classify(path: str | Path, rows: Sequence[Mapping[str, Any]] | frames.InMemoryData) -> list[str]:
-    """Predict class names with an exported `mlp` or `cnn`, encoding the inputs as in training.
+def classify(path: str | Path, rows: Sequence[Mapping[str, Any]] | frames.InMemoryData) -> list[str] | list[float]:
+    """Predict class names or numbers with an exported `mlp` or `cnn`, encoding the inputs as in training.
 
     Args:
         path: Folder or .safetensors file written by `hydra-node job export`.
         rows: At least one row with a value for each input column, as in the source data. None is a missing value, and
-            an image is the bytes of its file. It may also be a DataFrame or a `datasets.Dataset`.
+            an image is the bytes of its file. It may also be a DataFrame or a `datasets.Dataset`. A category that
+            training lacked counts as missing.
 
     Returns:
-        The most likely class of each row.
+        The most likely class of each row, or for regression its number in the unit of the label.
 
     Raises:
         InvalidDataError: A column is absent or a value does not fit it.
@@ -172,15 +277,29 @@ def classify(path: str | Path, rows: Sequence[Mapping[str, Any]] | frames.InMemo
         convert = converter(column)
         for index, row in enumerate(rows):
             try:
-                converted[index][column.name] = convert(row[column.name])
+                value = row[column.name]
+                is_new_category = column.kind == "category" and to_name(value) not in column.names
+                converted[index][column.name] = None if is_new_category else convert(value)
             except (KeyError, ValueError, TypeError) as error:
                 reason = "absent" if isinstance(error, KeyError) else error
                 raise InvalidDataError(f"row {index + 1}, column {column.name!r}: {reason}") from error
-    features, _ = to_features(inputs, converted)
+    return predict_rows(module, recipe, converted)
+
+
+def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
+    """Return the class name or the number for each of `rows`, whose values have the types of the recipe's columns."""
+    inputs = with_role(recipe.columns, "input")
+    means = {column.name: column.mean for column in inputs if lacks_gaps(column)}
+    filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in rows]
+    features, _ = to_features(inputs, filled)
     with torch.no_grad():
-        logits = module(torch.from_numpy(features))
-    names = class_names(recipe.columns)
-    return [names[index] for index in logits.argmax(dim=1)]
+        outputs = module(torch.from_numpy(features))
+    if not recipe.output_scaling:
+        names = class_names(recipe.columns)
+        return [names[index] for index in outputs.argmax(dim=1)]
+    if not outputs.isfinite().all():
+        raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower --lr")
+    return [float(number) for number in outputs[:, 0]]
 
 
 def _load(path: Path) -> tuple[nn.Module, NetworkRecipe]:
@@ -192,11 +311,16 @@ def _load(path: Path) -> tuple[nn.Module, NetworkRecipe]:
         raise UnsupportedModelError(
             f"{path} is not an exported mlp or cnn", remedy="load it with from_pretrained or load_state_dict"
         )
+    shape = feature_shape(recipe.columns)
+    label = label_column(recipe.columns, "number" if recipe.output_scaling else "category")
+    outputs = 1 if label.kind == "number" else len(class_names(recipe.columns))
     # The recipe's sizes are untrusted, so nothing is allocated for them: the module takes over the file's tensors.
     with torch.device("meta"):
-        module = build(recipe.network, feature_shape(recipe.columns), len(class_names(recipe.columns)))
+        module = TableNetwork(recipe.table, outputs) if recipe.table else build(recipe.network, shape, outputs)
     try:
         module.load_state_dict({name: torch.from_numpy(each) for name, each in tensors.items()}, assign=True)
     except RuntimeError as error:
         raise UnsupportedModelError(f"the tensors in {path} do not match its {recipe.network}") from error
+    if isinstance(module, TableNetwork) and not module.encoding.can_read(shape):
+        raise UnsupportedModelError(f"the tensors in {path} do not match its columns")
     return module.eval(), recipe

@@ -68,11 +68,20 @@ def pretraining_defaults(width: int) -> Defaults:
 
 
 def mlp_defaults(features: int) -> Defaults:
-    """Return the defaults for the built-in MLP, given the number of its inputs."""
+    """Return the defaults for the built-in MLP on images, given the number of its inputs."""
     # AdamW moves a weight by about the learning rate in each step, and the initial weights are of the order of
-    # 1 / sqrt(features). At the usual rate, a short job on a narrow table would leave them almost as they were.
+    # 1 / sqrt(features). At the usual rate, a short job on small images would leave them almost as they were.
     short_job_lr = min(0.03, 0.1 / math.sqrt(features))
     return replace(FROM_SCRATCH, short_job_lr=short_job_lr, sample_grad_norm=4.0)
+
+
+def table_defaults(rows: int) -> Defaults:
+    """Return the defaults for the built-in MLP on a table with so many rows."""
+    # Each step of a paid job waits for the network, so the usual 20 epochs give way to keep it within 100 to 1,000 steps.
+    batch = 128
+    samples = min(max(100 * batch, 20 * rows), 1000 * MAX_DEFAULT_BATCH)
+    epochs = min(max(2, samples / rows), 40)
+    return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=5e-3, short_job_lr=0.017, sample_grad_norm=2.0)
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:

@@ -110,7 +110,7 @@ class Task(StrEnum):
 
 
 class SmallModel(StrEnum):
-    """The small classifiers that `job create` builds without a transformers config."""
+    """The small networks that `job create` builds without a transformers config."""
 
     MLP = "mlp"
     CNN = "cnn"
@@ -156,11 +156,36 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
         return "all weights"
 
 
+_LayerSize = Annotated[int, msgspec.Meta(ge=1, le=1 << 24)]
+
+
+class TableLayout(msgspec.Struct, frozen=True):
+    """What the network for a table consists of.
+
+    Attributes:
+        bins: The number of piecewise-linear bins in its encoding, over all features.
+        thresholds: The number of comparisons in its encoding.
+        width: The number of units in each hidden layer.
+        output_scaling: For regression, the factor and the offset that give its output the unit of the label.
+    """
+
+    bins: _LayerSize
+    thresholds: _LayerSize
+    width: _LayerSize
+    output_scaling: tuple[float, float] | None = None
+
+
 class NetworkRecipe(msgspec.Struct, frozen=True, tag="network"):
-    """A built-in network, whose size follows from the source data's `columns`."""
+    """A built-in network for the source data's `columns`. `table` is None if it reads images."""
 
     network: SmallModel
     columns: tuple[Column, ...]
+    table: TableLayout | None = None
+
+    @property
+    def output_scaling(self) -> tuple[float, float] | None:
+        """The factor and the offset that give a regression's output the unit of its label; None for a classifier."""
+        return self.table.output_scaling if self.table else None
 
 
 class ModuleRecipe(msgspec.Struct, frozen=True, tag="module"):

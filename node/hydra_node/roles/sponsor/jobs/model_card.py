@@ -58,7 +58,7 @@ Any metrics above were measured before the weights were rounded to {dtype}, whic
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
     None: "- Loss and accuracy are per predicted token.",
     "categories": "- A sample is correct if exactly its classes score above 0.5.",
-    "number": "- The loss refers to standardized labels. The model's score has their original unit.",
+    "number": "- The loss refers to standardized labels. The error and the model's output have their original unit.",
     "tags": "- Loss and accuracy are per word, including words outside any entity.",
 }
 _SEQ2SEQ_USAGE = """\
@@ -84,6 +84,8 @@ def _metrics_section(trained: TrainedModel, recipe: Recipe, metrics: Metrics) ->
     lines = [f"- {line}" for line in describe_stages(metrics)]
     if isinstance(recipe, TransformersRecipe):
         lines.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
+    elif isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
+        lines.append(_METRIC_NOTES["number"])
     return "\n".join(lines).strip()
 
 

@@ -10,6 +10,7 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.columns import Column, DateOrder, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError
+from hydra_node.datasets.features import lacks_gaps
 from hydra_node.datasets.identity import row_key
 from hydra_node.datasets.readers import Report
 from hydra_node.datasets.readers.frames import Frame
@@ -154,11 +155,6 @@ class HoldoutRows:
         inferred = Column(name, "number", date=DateOrder.EVIDENT) if profile.has_dates else Column(name, profile.kind)
         known = self.columns.get(name, inferred)
         return Column(known.name, "number" if known.kind == "number" else "text", "unused", date=known.date)
-
-
-def lacks_gaps(column: Column) -> bool:
-    """Return whether a network has no feature for a gap in this column, because training had none."""
-    return column.kind == "number" and column.role == "input" and not (column.missing or column.date)
 
 
 def _inputs(columns: Sequence[Column]) -> list[Column]:

@@ -12,12 +12,10 @@ import torch
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.datasets.features import to_features
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models import builtin
-from hydra_node.models.options import TrainingOptions, class_names
+from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
-from hydra_node.roles.sponsor.jobs.evaluate.holdout import lacks_gaps
 from hydra_node.roles.sponsor.jobs.evaluate.results import Metric
 
 _BATCH_ROWS = 64
@@ -33,6 +31,8 @@ def metric_of(recipe: KnownRecipe) -> Metric:
     if isinstance(recipe, TransformersRecipe) and recipe.task.generates:
         return Metric.LOSS
     if isinstance(recipe, TransformersRecipe) and recipe.task is Task.REGRESSION:
+        return Metric.ERROR
+    if isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
         return Metric.ERROR
     return Metric.ACCURACY
 
@@ -54,15 +54,12 @@ def predict(folder: Path, recipe: KnownRecipe, rows: Iterator[Row]) -> list[Pred
         return _run_transformers(folder, recipe, rows)
 
 
-def _run_network(folder: Path, recipe: NetworkRecipe, rows: Iterator[Row]) -> Iterator[str]:
+def _run_network(folder: Path, recipe: NetworkRecipe, rows: Iterator[Row]) -> Iterator[Prediction]:
     module = builtin.load_exported(folder)
-    names = class_names(recipe.columns)
-    inputs = with_role(recipe.columns, "input")
-    means = {column.name: column.mean for column in inputs if lacks_gaps(column)}
+    label = with_role(recipe.columns, "label")[0]
     while batch := list(islice(rows, _BATCH_ROWS)):
-        filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in batch]
-        features, _ = to_features(inputs, filled)
-        yield from (names[index] for index in module(torch.from_numpy(features)).argmax(dim=1))
+        for row, predicted in zip(batch, builtin.predict_rows(module, recipe, batch), strict=True):
+            yield abs(predicted - row[label.name]) if recipe.output_scaling else predicted
 
 
 def _run_transformers(folder: Path, recipe: TransformersRecipe, rows: Iterator[Row]) -> list[Prediction]:

@@ -1,6 +1,7 @@
 """Run a model on the validation split of its job, before and after training."""
 
 import asyncio
+import math
 import os
 
 from hydra_node.chain.enums import Kind
@@ -10,6 +11,8 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Listener, ModelMeasured
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.recipe import ModuleRecipe
+from hydra_node.models.saving import read_recipe
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.jobs.evaluate import records
@@ -37,6 +40,7 @@ def measure(ipfs: IpfsClient, trained: TrainedModel) -> Metrics:
     parameters = read_trained(ipfs, trained, program)
     has_accuracy = all("correct" in graphs.evaluation.outputs for graphs in program.graphs.values())
     model = profiler.build_model_within_memory(program, vectors=1, threads=os.cpu_count() or 1)
+    recipe = read_recipe(program)
     metrics: Metrics = {}
     for stage, vector in (("before", model.vector()), ("after", parameters)):
         model.load(vector)
@@ -44,6 +48,9 @@ def measure(ipfs: IpfsClient, trained: TrainedModel) -> Metrics:
         metrics[stage] = {"loss": result.loss, "samples": len(validation)}
         if has_accuracy:
             metrics[stage]["accuracy"] = result.accuracy
+        if not isinstance(recipe, ModuleRecipe) and recipe.output_scaling:
+            scale, _ = recipe.output_scaling
+            metrics[stage]["rmse"] = math.sqrt(abs(result.loss)) * scale  # a stranger's program can return any loss
     return metrics
 
 
@@ -52,6 +59,8 @@ def describe_metrics(measured: dict[str, float]) -> str:
     text = f"validation loss {measured['loss']:.4f}"
     if "accuracy" in measured:
         text += f", accuracy {measured['accuracy']:.2%}"
+    if "rmse" in measured:
+        text += f", root mean squared error {measured['rmse']:.6g}"
     return f"{text} on {pluralize(int(measured['samples']), 'sample')}"
 
 

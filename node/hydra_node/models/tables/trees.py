@@ -1,0 +1,131 @@
+"""Fit gradient-boosted trees to a table, as a baseline and to learn which columns and thresholds matter."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Self
+
+import numpy as np
+from numpy.typing import NDArray
+
+Features = NDArray[np.float32]
+
+# The defaults and limits of scikit-learn.
+FULL_ROUNDS = 100
+_MAX_LEAVES = 31
+_MIN_LEAF_ROWS = 20
+_MAX_CATEGORIES = 255
+
+# Work is counted and not timed, so that equal requests give equal plans. Its unit is one row of one column in one tree.
+_MAX_WORK = 600_000_000  # about three seconds of one core
+_WORK_PER_LEAF = 20_000
+_WORK_PER_HISTOGRAM = 1000
+
+
+class Threshold(NamedTuple):
+    """A `value` with which trees compare the feature at the index `feature`."""
+
+    feature: int
+    value: float
+
+
+@dataclass(frozen=True)
+class TreeColumns:
+    """The columns that trees read, in which a one-hot encoded category is one column again.
+
+    Attributes:
+        categories: For each categorical column, the indices of its features, the most frequent category first.
+        numbers: The indices of all other features.
+    """
+
+    categories: Sequence[NDArray[np.intp]]
+    numbers: NDArray[np.intp]
+
+    @classmethod
+    def of(cls, features: Features, one_hot: Sequence[range]) -> Self:
+        """Return the columns of `features` (rows, features), in which each range of `one_hot` encodes a category."""
+        categories = [span.start + np.argsort(-features[:, span].sum(axis=0), kind="stable") for span in one_hot]
+        numbers = np.setdiff1d(np.arange(features.shape[1]), [index for span in one_hot for index in span])
+        return cls(categories, numbers)
+
+    def __len__(self) -> int:
+        return len(self.categories) + len(self.numbers)
+
+    def read(self, features: Features) -> NDArray[np.float64]:
+        """Return the columns' values (rows, columns). A missing category is 0, as are the rarest of too many."""
+        frequent = [indices[: _MAX_CATEGORIES - 1] for indices in self.categories]
+        codes = [features[:, indices] @ np.arange(1, len(indices) + 1) for indices in frequent]
+        # scikit-learn moves categories to the front. In any other order, its trees would number the columns otherwise.
+        return np.column_stack([*codes, features[:, self.numbers]]).astype(np.float64)
+
+    def spread(self, values: NDArray[np.float64]) -> NDArray[np.float64]:
+        """Return for each feature the value of its column."""
+        by_feature = np.empty(sum(map(len, self.categories)) + len(self.numbers))
+        for indices, value in zip([*self.categories, *self.numbers], values, strict=True):
+            by_feature[indices] = value
+        return by_feature
+
+
+@dataclass(frozen=True)
+class BoostedTrees:
+    """A fitted `HistGradientBoosting` estimator, and the columns that it reads. Create it with `fit_trees`."""
+
+    estimator: Any
+    columns: TreeColumns
+
+    def predict(self, features: Features) -> NDArray[Any]:
+        """Return the class or the number for each row of `features`."""
+        return np.asarray(self.estimator.predict(self.columns.read(features)))
+
+    def describe(self) -> str:
+        """Name the method, and say if it was cut short."""
+        rounds = self.estimator.n_iter_
+        if rounds < FULL_ROUNDS:
+            return f"gradient boosting ({rounds} of its usual {FULL_ROUNDS} rounds)"
+        return "gradient boosting"
+
+    def importances(self) -> tuple[NDArray[np.float64], dict[Threshold, float]]:
+        """Return the share of the trees' gain that is due to each feature's column, and to each threshold."""
+        # scikit-learn has no public view of these trees. skl2onnx and SHAP read the same attribute.
+        nodes = np.concatenate([tree.nodes for trees in self.estimator._predictors for tree in trees])
+        splits = nodes[nodes["is_leaf"] == 0]
+        shares = splits["gain"] / splits["gain"].sum()
+        by_column = np.zeros(len(self.columns))
+        by_threshold = defaultdict[Threshold, float](float)
+        for column, value, share in zip(splits["feature_idx"], splits["num_threshold"], shares, strict=True):
+            by_column[column] += share
+            number = column - len(self.columns.categories)
+            if number >= 0:
+                by_threshold[Threshold(int(self.columns.numbers[number]), float(value))] += share
+        return self.columns.spread(by_column), by_threshold
+
+
+def fit_trees(features: Features, labels: NDArray[Any], columns: TreeColumns) -> BoostedTrees | None:
+    """Fit as many rounds of boosting as take a few seconds. Labels are integers for classes, and floats otherwise.
+
+    Returns:
+        None if all labels are equal, or if the table has so many columns and classes that one round takes too long.
+    """
+    # Predicting with an exported model should not wait for these imports.
+    from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
+    from threadpoolctl import threadpool_limits
+
+    is_regression = labels.dtype.kind == "f"
+    distinct_labels = len(np.unique(labels))
+    trees_per_round = 1 if is_regression or distinct_labels == 2 else distinct_labels
+    leaves = min(_MAX_LEAVES, 1 + len(labels) // _MIN_LEAF_ROWS)
+    work_per_tree = len(labels) * len(columns) + leaves * (_WORK_PER_LEAF + _WORK_PER_HISTOGRAM * len(columns))
+    rounds = min(FULL_ROUNDS, _MAX_WORK // (trees_per_round * work_per_tree))
+    if distinct_labels < 2 or not rounds:
+        return None
+
+    estimator_type = HistGradientBoostingRegressor if is_regression else HistGradientBoostingClassifier
+    estimator = estimator_type(
+        max_iter=rounds,
+        categorical_features=np.arange(len(columns)) < len(columns.categories),
+        early_stopping=False,
+        random_state=0,
+    )
+    with threadpool_limits(1):  # or the rounding of sums would depend on the number of cores
+        estimator.fit(columns.read(features), labels)
+    return BoostedTrees(estimator, columns)

@@ -1,0 +1,73 @@
+"""What a default `mlp` job makes of a table."""
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from sklearn.ensemble import HistGradientBoostingClassifier
+
+from hydra_node import Client, Config, JobRequest, classify, events
+from hydra_node.compute.data.samples import split_order
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.models.compiler import draft_model
+from hydra_node.models.options import TrainingOptions
+
+
+def train(tmp_path, **request):
+    seen = []
+    client = Client(Config(home=tmp_path / "home"), on_event=seen.append)
+    return client.train_locally(JobRequest(model="mlp", **request), tmp_path / "out"), seen
+
+
+@pytest.mark.slow
+def test_thresholds_among_skewed_and_irrelevant_columns_are_learned_as_by_boosting(tmp_path):
+    table = pd.DataFrame(np.random.default_rng(0).lognormal(sigma=2, size=(3000, 20))).add_prefix("x")
+    labels = np.where((table.x0 > 2) ^ table.x1.between(0.3, 6), "yes", "no")
+    train(tmp_path, data=table.assign(label=labels)[:1000])
+    free = HistGradientBoostingClassifier().fit(table[:1000], labels[:1000]).score(table[1000:], labels[1000:])
+    assert np.mean(labels[1000:] == classify(tmp_path / "out", table[1000:])) >= free - 0.02
+
+
+@pytest.mark.slow
+def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_path):
+    random = np.random.default_rng(0)
+    homes = pd.DataFrame({"area": random.uniform(50, 150, 400), "town": random.choice(["Ayr", "Ely"], 400)})
+    homes["label"] = 2000 * homes.area + 50_000 * (homes.town == "Ely") + random.normal(0, 5000, 400)
+    test = homes[300:].copy()
+    test.loc[300, ["area", "town"]] = None, "Rye"
+    exported, seen = train(tmp_path, data=homes[:300], test=test, group_by=["town"])
+
+    predicted = classify(tmp_path / "out", test)
+    assert predicted[0] == pytest.approx(225_000, abs=25_000)
+    [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated))
+    assert outcome["overall"]["score"]["value"] == pytest.approx((test.label - predicted).abs().mean(), rel=1e-3)
+    assert 3000 < exported.metrics["after"]["rmse"] < 9000
+    assert any("R squared on 30 validation samples" in each.message for each in seen)
+    card = (tmp_path / "out" / "README.md").read_text()
+    assert "root mean squared error" in card and "absolute error" in card
+
+
+def test_held_out_rows_do_not_change_the_initial_model(ipfs):
+    columns = [Column("x", "number"), Column("label", "number", "label")]
+    options = TrainingOptions()
+
+    def draft(values):
+        rows = [{"x": value, "label": value} for value in values.tolist()]
+        return draft_model(ipfs, "mlp", sharded.write(ipfs, columns, rows, license_name="none"), options, print)
+
+    values = np.arange(60.0)
+    first = draft(values)
+    values[split_order(options.seed, 60).indices(0, 6)] += 1000
+    second = draft(values)
+    torch.testing.assert_close(first.module.state_dict(), second.module.state_dict(), rtol=0, atol=0)
+    assert first.recipe == second.recipe
+    assert first.preview.baseline > 0 > second.preview.baseline
+
+
+def test_images_are_previewed_with_a_logistic_regression(ipfs):
+    columns = [Column("x", "array", shape=(2, 2), dtype="float32"), Column("label", "category", "label", ("a", "b"))]
+    rows = [{"x": np.full((2, 2), n % 2 + n / 1000, np.float32), "label": n % 2} for n in range(40)]
+    data = sharded.write(ipfs, columns, rows, license_name="none")
+    preview = draft_model(ipfs, "cnn", data, TrainingOptions(), print).preview
+    assert (preview.baseline, preview.method, preview.fitted_samples) == (1, "logistic regression", 36)
