@@ -222,7 +222,8 @@ def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validat
 
     with torch.no_grad():
         module.eval()
-        outputs = torch.cat([module(part) for part in torch.from_numpy(features).split(_SCORED_AT_ONCE)]).numpy()
+        parts = torch.split(torch.from_numpy(features), _SCORED_AT_ONCE)
+        outputs = torch.cat([module(part) for part in parts]).numpy()
         module.train()
     if labels.dtype.kind == "f":
         metric = PreviewMetric.R_SQUARED

@@ -77,11 +77,13 @@ def mlp_defaults(features: int) -> Defaults:
 
 def table_defaults(rows: int) -> Defaults:
     """Return the defaults for the built-in MLP on a table with so many rows."""
-    # Each step of a paid job waits for the network, so the usual 20 epochs give way to keep it within 100 to 1,000 steps.
-    batch = 128
-    samples = min(max(100 * batch, 20 * rows), 1000 * MAX_DEFAULT_BATCH)
+    # Each step of a paid job waits for the network. So the batch grows with the table, and the usual 20 epochs give
+    # way to keep a job between about 100 and 1,000 steps.
+    min_batch = 128
+    samples = min(max(100 * min_batch, 20 * rows), 1000 * MAX_DEFAULT_BATCH)
+    batch = min(max(min_batch, 2 * _critical_batch(samples)), MAX_DEFAULT_BATCH)
     epochs = min(max(2, samples / rows), 40)
-    return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=5e-3, short_job_lr=0.017, sample_grad_norm=2.0)
+    return replace(FROM_SCRATCH, epochs=epochs, batch=batch, lr=0.01, sample_grad_norm=1.0)
 
 
 def validation_size(options: TrainingOptions, defaults: Defaults, rows: int) -> int:

@@ -1,6 +1,6 @@
 """The fixed first layer of a table's network.
 
-On standardized columns, an MLP loses to boosted trees for two reasons: it learns smooth functions, and irrelevant columns
+On standardized columns, an MLP loses to boosted trees because it learns smooth functions, and irrelevant columns
 distract it (Grinsztajn et al. 2022, "Why do tree-based models still outperform deep learning on tabular data?"). So
 each number is encoded piecewise linearly between its quantiles, and compared with the thresholds that trees found
 (Gorishniy et al. 2022, "On embeddings for numerical features in tabular deep learning"). Each result is then scaled by

@@ -41,7 +41,7 @@ class TableNetwork(nn.Module):
     def noise_amplitude(self) -> float:
         """The bound of the uniform noise that training adds to each encoded value.
 
-        AdamW would soon undo the small scale of an irrelevant column, and memorize rows by it. Noise penalizes the large
+        AdamW would soon undo the small scale of an irrelevant column, and memorize rows by it. Noise penalizes the
         weights that this takes (Bishop 1995, "Training with noise is equivalent to Tikhonov regularization").
         """
         inputs = self.layout.bins + self.layout.thresholds

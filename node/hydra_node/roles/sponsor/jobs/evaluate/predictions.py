@@ -58,7 +58,8 @@ def _run_network(folder: Path, recipe: NetworkRecipe, rows: Iterator[Row]) -> It
     module = builtin.load_exported(folder)
     label = with_role(recipe.columns, "label")[0]
     while batch := list(islice(rows, _BATCH_ROWS)):
-        for row, predicted in zip(batch, builtin.predict_rows(module, recipe, batch), strict=True):
+        predictions: Sequence[str | float] = builtin.predict_rows(module, recipe, batch)
+        for row, predicted in zip(batch, predictions, strict=True):
             yield abs(predicted - row[label.name]) if recipe.output_scaling else predicted
 
 
