@@ -2,19 +2,21 @@
 
 import asyncio
 import signal
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from hydra_node.chain.bindings.events import Accepted, Certified
+from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, fund
 from hydra_node.chain.enums import Role
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
-from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
-from tests.support.chain.history import wait_for_event
+from hydra_node.protocol.jobs.seats import free_stake, occupancy_of
+from hydra_node.roles.trainer.monitor import POLL_SECONDS
 from tests.support.training import chaos
 from tests.support.training.trainers import (
     FIRST_TRAINER,
@@ -38,6 +40,16 @@ ENDLESS = 100_000
 
 def has_contributed(event: Event) -> bool:
     return event["event"] == "step" and event["loss"] is not None
+
+
+async def until(client: ChainClient, condition: Callable[[], object]) -> None:
+    """Poll the chain until a condition on the client's history holds."""
+    async with asyncio.timeout(3 * HUNG_SECONDS):
+        while True:
+            await asyncio.to_thread(client.history.refresh)
+            if condition():
+                return
+            await asyncio.sleep(POLL_SECONDS)
 
 
 async def open_two_jobs(world: World, seats: int) -> list[int]:
@@ -64,13 +76,11 @@ async def test_twelve_volunteers_run_two_jobs_and_one_that_waits_replaces_one_th
         await asyncio.gather(*(each.start("--follow", "--min-pay", "1 wei") for each in volunteers.values()))
         processes = {address: each.processes[0] for address, each in volunteers.items()}
 
-        def all_have_settled(_: object) -> list[Occupancy]:
+        def all_have_settled() -> bool:
             found = [occupancy_of(client, job) for job in jobs]
-            return (
-                found if all(each.is_full for each in found) and sum(len(each.waiting) for each in found) == 4 else []
-            )
+            return all(each.is_full for each in found) and sum(len(each.waiting) for each in found) == 4
 
-        await wait_for_event(client.history, all_have_settled, "eight seats and four that wait", 3 * HUNG_SECONDS)
+        await until(client, all_have_settled)
         before = {job: occupancy_of(client, job) for job in jobs}
         for job, occupancy in before.items():
             for address in occupancy.seated:
@@ -105,9 +115,7 @@ async def test_two_volunteers_in_different_jobs_meet_and_one_that_slept_gets_its
         assert not has_joined(client, first)
 
         mover.process.send_signal(signal.SIGSTOP)
-        await wait_for_event(
-            client.history, lambda _: list(occupancy_of(client, other).waiting), "the loss of the seat", HUNG_SECONDS
-        )
+        await until(client, lambda: occupancy_of(client, other).waiting)
         assert free_stake(client.history, client.address) == unallocated_stake(client) == 0
         mover.process.send_signal(signal.SIGCONT)
         await mover.wait_for(lambda event: has_contributed(event) and event["launch"] > 1)
