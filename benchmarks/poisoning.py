@@ -79,6 +79,7 @@ def measure(jobs: list[Job], *, repeats_lies: bool) -> Iterator[tuple[str, list[
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--tasks", nargs="+", choices=TASKS, default=list(TASKS))
+    parser.add_argument("--limits-only", action="store_true", help="measure only what can make the command fail")
     parser.add_argument("--json", type=Path, help="write the results to this file")
     arguments = parser.parse_args()
     missing = [name for name in DATASETS if data.find(name) is None]
@@ -91,9 +92,12 @@ def main() -> int:
         for case in arguments.tasks:
             for contender, job in contenders(TASKS[case]()).items():
                 is_default = contender == "hydra"
+                if arguments.limits_only and not is_default:
+                    continue
+                repeats_lies = is_default and not arguments.limits_only
                 seeds = (1, 2, 3) if is_default else (1,)
                 print(f"{case}, {contender}: {job.spec.steps} steps of {job.spec.global_batch}, {job.spec.codec}")
-                for metric, values in measure([replace(job, seed=seed) for seed in seeds], repeats_lies=is_default):
+                for metric, values in measure([replace(job, seed=seed) for seed in seeds], repeats_lies=repeats_lies):
                     rows.append(result.row(case, contender, metric, "fraction", values))
                     print(f"  {metric:36}", *(f"{value:6.3f}" for value in values), flush=True)
     result.write(arguments.json, "poisoning", rows, mode=MODE)

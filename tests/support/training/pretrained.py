@@ -23,7 +23,7 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
         "t5": {"vocab_size": 257, "d_model": 16, "d_ff": 32, "num_layers": 1, "num_heads": 2},
         "vit": _ENCODER | {"image_size": 16, "patch_size": 8},
         "clip": {"vision_config": _ENCODER | {"image_size": 16, "patch_size": 8}, "text_config": _ENCODER | text},
-        "swiftformer": {"image_size": 16, "depths": [1], "embed_dims": [16], "downsamples": [True]},
+        "swiftformer": {"image_size": 16, "depths": [2], "embed_dims": [16], "downsamples": [True]},
         "resnet": {"embedding_size": 8, "hidden_sizes": [16], "depths": [1]},
     }[kind]
     auto = transformers.AutoModelForCausalLM if kind in ("llama", "gpt2") else transformers.AutoModel
