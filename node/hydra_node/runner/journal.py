@@ -337,15 +337,20 @@ class PeerJournals:
         self._spec = spec
         self._spent: defaultdict[str, float] = defaultdict(float)
         self._peer_count = 1
+        self._applicants: set[str] = set()
 
-    async def watch(self, peers: Callable[[], Collection[str]]) -> NoReturn:
-        """Keep `statuses` current for `peers`, until canceled."""
+    async def watch(
+        self, peers: Callable[[], Collection[str]], applicants: Callable[[], Collection[str]] = tuple
+    ) -> NoReturn:
+        """Keep `statuses` current until canceled. Nothing is fetched from `applicants`, who have no stake locked."""
         polls: dict[str, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as group:
             while True:
-                wanted = set(peers()) - {self._node.peer_id}
+                sources = set(peers()) - {self._node.peer_id}
+                wanted = sources.union(applicants())
+                self._applicants = (self._applicants | wanted) - sources  # an earlier one may still answer its poll
                 self.statuses = {peer: status for peer, status in self.statuses.items() if peer in wanted}
-                self._peer_count = max(self._peer_count, len(wanted))
+                self._peer_count = max(self._peer_count, len(sources))
                 for peer in wanted:
                     if peer not in polls or polls[peer].done():
                         polls[peer] = group.create_task(self.poll(peer))
@@ -421,7 +426,8 @@ class PeerJournals:
         return self.offers(has_it, fetch, patience, is_wanted, parallel)
 
     def _rank(self, has_it: Callable[[JournalStatus], bool], asked: Collection[str]) -> list[str]:
-        candidates = [peer for peer, status in self.statuses.items() if peer not in asked and has_it(status)]
+        claimants = [peer for peer, status in self.statuses.items() if has_it(status)]
+        candidates = [peer for peer in claimants if peer not in asked and peer not in self._applicants]
         random.shuffle(candidates)
         return sorted(candidates, key=self._spent.__getitem__)
 

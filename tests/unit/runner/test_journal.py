@@ -18,6 +18,7 @@ from hydra_node.allreduce.tensor.vectors import raw
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.segments import InvalidStepError
 from hydra_node.runner.journal import (
     MAX_PARALLEL,
@@ -205,3 +206,24 @@ async def test_a_peer_without_a_recent_checkpoint_is_not_asked_for_every_step(tm
     async with network(tmp_path, program, Journal(tmp_path / "job" / "journal")) as (sources, (peer,)):
         sources.statuses[peer] = JournalStatus(steps=10**8)
         assert await sources.download_state(program, 10**8, b"", Journal(tmp_path / "own" / "journal")) is None
+
+
+async def test_nothing_is_fetched_from_an_applicant_until_it_has_a_seat(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sources = PeerJournals(MagicMock(), PROTOCOL, program.spec)
+    polled = asyncio.Event()
+
+    async def poll(peer: str) -> None:
+        sources.statuses[peer] = JournalStatus(steps=1)
+        polled.set()
+
+    async def fetch(peer: str) -> str:
+        return peer
+
+    monkeypatch.setattr(sources, "poll", poll)
+    for seated in ({"trainer"}, {"trainer", "applicant"}):
+        polled.clear()
+        await race(sources.watch(seated.copy, lambda: ["applicant"]), polled.wait())
+        assert set(sources.statuses) == {"trainer", "applicant"}
+        assert {peer async for peer in sources.step_offers(lambda _: True, fetch)} == seated

@@ -89,10 +89,10 @@ class Certifier:
         """Update this member's view with the latest head on chain."""
         if head.link == self.head.link:
             return
-        is_new_launch = head.restarts != self.head.restarts
-        if not is_new_launch and head.step == self.head.step:
+        if head.is_level_with(self.head):
             self.head = head  # a seating is no progress, so it must not postpone a certificate or a restart
             return
+        is_new_launch = head.restarts != self.head.restarts
         if is_new_launch:
             self._checked.clear()
             self._longest_step = 0.0
@@ -214,10 +214,10 @@ class Certifier:
             return None
         culprits = self.culprits
         seen = self.trainers.online.union(also_online).difference(culprits)
-        candidates = {wallet: joined for wallet, joined in self.trainers.active.items() if wallet in seen}
-        if len(candidates) < self._smallest_roster():
+        seated = self.trainers.active
+        if len(seen.intersection(seated)) < self._smallest_roster():
             return None
-        roster, opens_at = choose_roster(self.head, candidates, culprits, self._segment_steps)
+        roster, opens_at = choose_roster(self.head, seated, seen, culprits, self._segment_steps)
         return Launch(roster, culprits, min(opens_at, self._terms.steps))
 
     def endorses(self, launch: Launch, now: float) -> bool:
@@ -260,7 +260,7 @@ class Certifier:
 
 
 def choose_roster(
-    head: Head, candidates: Mapping[str, int], culprits: list[str], segment_steps: int
+    head: Head, seated: Mapping[str, int], online: Collection[str], culprits: list[str], segment_steps: int
 ) -> tuple[list[str], int]:
     """Choose who begins the next launch.
 
@@ -270,14 +270,15 @@ def choose_roster(
 
     Args:
         head: The job's head.
-        candidates: The online trainers in the order of their lots, each with the launch in which it got its seat.
+        seated: The seated trainers in the order of their lots, each with the launch in which it got its seat.
+        online: The trainers that are ready to work. The others get turns too, or a squatter would hide from its own.
         culprits: The trainers that this restart expels. A launch that ends in a conviction has not failed.
         segment_steps: The job's steps per segment.
 
     Returns:
         The roster, and the step from which other trainers may join it.
     """
-    queued_in = dict(candidates)
+    queued_in = dict(seated)
     failures = successful_turns = 0
     following = Restart(head.step, Launch([], culprits, 0))
     for number, (began, ended) in enumerate(itertools.pairwise([*head.restarts, following]), start=1):
@@ -289,6 +290,6 @@ def choose_roster(
                 successful_turns += 1
             queued_in.update((wallet, number) for wallet in began.launch.roster if wallet in queued_in)
     if failures < FAILURES_BEFORE_TURNS:
-        return list(candidates)[:MAX_FIRST_VIEW], head.step
+        return [wallet for wallet in seated if wallet in online][:MAX_FIRST_VIEW], head.step
     first_in_queue = min(queued_in, key=queued_in.__getitem__)
     return [first_in_queue], head.step + segment_steps * 2 ** min(successful_turns, MAX_DOUBLINGS)

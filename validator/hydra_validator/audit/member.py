@@ -42,7 +42,7 @@ from hydra_validator.audit.lottery import Lottery
 from hydra_validator.audit.moves import HeadMover
 from hydra_validator.audit.replayer import RETRY_SECONDS, Replayer, work_of
 from hydra_validator.audit.sandboxed import FollowerLostError, OfferedStep, Passed, Refuted
-from hydra_validator.audit.seating import SeatAllocator, SeatView
+from hydra_validator.audit.seating import SeatAllocator, SeatView, applicants_to_poll
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
@@ -191,7 +191,7 @@ class CommitteeMember:
         serving = serve_journal(bench.services.host, bench.protocol, bench.journal, self._status, lambda _: True)
         with serving, self._mover.answering():
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._sources.watch(self._peers))
+                group.create_task(self._sources.watch(self._peers, self._applicants))
                 group.create_task(self._keep_observing())
                 group.create_task(self._draw_lots())
                 group.create_task(self._follow())
@@ -459,7 +459,16 @@ class CommitteeMember:
 
     def _peers(self) -> frozenset[str]:
         trainers = self._enrollment.liable()
-        return trainers.union(self._candidates, committee_peers(self._client, self._job_id).values())
+        return trainers.union(committee_peers(self._client, self._job_id).values())
+
+    def _applicants(self) -> set[str]:
+        """Return the peers of the waiting trainers to poll now. Those whose lot is not drawn yet come last."""
+        enrollment = self._enrollment
+        order = sorted(self._lottery.order(enrollment), key=lambda wallet: enrollment.offers.get(wallet, 0))
+        places = {wallet: place for place, wallet in enumerate(order)}
+        queue = sorted(self._candidates, key=lambda peer: places.get(self._candidates[peer], len(places)))
+        online = {peer for peer, each in self._sources.statuses.items() if each.activity is not PeerActivity.SERVING}
+        return applicants_to_poll(queue, online, self._certifier.timing.terms.seats, time.time())
 
     def _status(self) -> JournalStatus:
         if self._position is None:

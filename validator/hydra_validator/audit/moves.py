@@ -60,12 +60,12 @@ class _Answer(msgspec.Struct, frozen=True):
 
 @dataclass
 class _NextMove:
-    """What a member has prepared since the head last moved.
+    """What a member has prepared since the last certificate or restart.
 
     Attributes:
         drafts: The certificates whose segments it has stored, by step.
         drafts_for: How many drafts each other member has asked for.
-        also_online: The trainers that other members have named in their refusals.
+        also_online: The trainers that other members have named in their refusals. They count for rosters only.
         due_at: The monotonic time of this member's turn to propose each kind of move.
     """
 
@@ -94,7 +94,12 @@ class HeadMover:
 
     def on_head(self, head: Head) -> None:
         """Update this member's next move for the latest head on chain."""
-        if head.link != self._certifier.head.link:
+        previous = self._certifier.head
+        if head.link == previous.link:
+            return
+        if head.is_level_with(previous):
+            self._next.due_at.pop(Seating, None)  # the other timers run on, or seatings could put off a certificate
+        else:
             self._next = _NextMove()
             self._steps = {number: step for number, step in self._steps.items() if number >= head.step}
         self._certifier.on_head(head, time.monotonic())
@@ -107,7 +112,7 @@ class HeadMover:
     async def propose_if_due(self) -> None:
         """Propose a seating, a restart or a certificate, and send it if a quorum agrees."""
         # Seats come first, so that a roster includes the newcomers. A disputed seating holds up no other move.
-        seating = self._seats.propose(self._next.also_online)
+        seating = self._seats.propose()
         if seating is not None and await self._propose(self._certifier.head, self._next, seating):
             return
         head = self._certifier.head
@@ -190,7 +195,8 @@ class HeadMover:
     def _turn_seconds(self, head: Head) -> float:
         """Return how long to wait for the members before this one. The order rotates, and no wait causes a stall."""
         members = sorted(self._weights())
-        rank = (members.index(self._client.address) + len(head.restarts) + len(head.certifications)) % len(members)
+        moves = len(head.restarts) + len(head.certifications) + head.seatings
+        rank = (members.index(self._client.address) + moves) % len(members)
         return min(rank * self._watch.turn_seconds, self._certifier.timing.patience * rank / (rank + 2))
 
     async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:

@@ -5,7 +5,8 @@ for what a member has seen for itself: the trainer is absent, or has failed in a
 steps is no reason, because the leader decides whose work they include.
 """
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+import math
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from hydra_node.chain.bindings.structs import Seating
@@ -15,6 +16,20 @@ from hydra_validator.audit.timing import AuditTiming
 
 MIN_OBSERVATIONS = 10
 """How often a member must have found a trainer absent. A member that was suspended has seen nothing meanwhile."""
+PAGE_SIZE = 32
+PAGE_SECONDS = 10
+
+
+def applicants_to_poll(queue: Sequence[str], online: Collection[str], seats: int, unix_time: float) -> set[str]:
+    """Return whom to ask for a status now: the first in the `queue` that were `online`, and one page of the queue.
+
+    Any number may apply, so polling all would let the seated trainers' statuses go stale. The pages rotate, or offline
+    applicants with good lots would hide the others. They follow the wall clock, so that members see the same page.
+    """
+    pages = max(1, math.ceil(len(queue) / PAGE_SIZE))
+    start = int(unix_time / PAGE_SECONDS) % pages * PAGE_SIZE
+    best = [applicant for applicant in queue if applicant in online][: max(seats, PAGE_SIZE)]
+    return {*best, *queue[start : start + PAGE_SIZE]}
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,56 +65,84 @@ class SeatAllocator:
         self._absent_seconds: dict[str, float] = {}
         self._observed_at = self._too_few_at = now
         self._proposals = 0
+        self._disputed_seconds = 0.0  # for which a seating has been due without finding a quorum
 
     def observe(self, view: SeatView, now: float) -> None:
         """Note the latest view. Call this regularly, since it also lets time pass."""
         elapsed = min(now - self._observed_at, self._timing.clock.seat_seconds / MIN_OBSERVATIONS)
-        absent = view.seated.keys() - view.online
-        self._absent_seconds = {wallet: self._absent_seconds.get(wallet, 0.0) + elapsed for wallet in absent}
+        self._count_absence(view, elapsed)
+        if view.seated != self._view.seated:
+            self._disputed_seconds = 0.0
+        elif any(self._options()):
+            self._disputed_seconds += elapsed
         if len(view.online) < self._terms.min_trainers:
             self._too_few_at = now
         self._view = view
         self._observed_at = now
+
+    def _count_absence(self, view: SeatView, elapsed: float) -> None:
+        # A second online makes up for one second of absence. If it erased all, a squatter would only have to blink.
+        # If it erased none, a leader could unseat a trainer with a flaky link by leaving its work out.
+        self._absent_seconds = {
+            wallet: max(0.0, self._absent_seconds.get(wallet, 0.0) + (-elapsed if wallet in view.online else elapsed))
+            for wallet in view.seated
+        }
+        # To leave and return costs a trainer nothing and the members gas. Those who have done so go one at a time.
+        unseated = self._view.seated.keys() - view.seated.keys()
+        newcomers = view.seated.keys() - self._view.offers.keys()
+        if unseated and not newcomers:
+            self.excuse(wallet for wallet in view.seated if self._offers_to(wallet) > 1)
 
     def excuse(self, wallets: Iterable[str]) -> None:
         """Forget the absence of trainers so far, for example because they have contributed to a step."""
         for wallet in wallets:
             self._absent_seconds.pop(wallet, None)
 
-    def propose(self, also_online: Collection[str] = ()) -> Seating | None:
-        """Return the seating to propose, if one is due. `also_online` names the trainers that other members see."""
+    def propose(self) -> Seating | None:
+        """Return the seating to propose, if one is due."""
         # Trainers could hide from different members, so that no two members agree on the list of the idle ones. A
         # seating therefore removes at most one trainer, and each proposal tries another.
-        options = self._options(also_online)
+        options = list(self._options())
         self._proposals += 1
         return options[self._proposals % len(options)] if options else None
 
     def endorses(self, seating: Seating) -> bool:
         """Return whether this member would sign another one's proposal."""
-        return seating in self._options(seating.trainers)
+        return seating in self._options()
 
-    def _options(self, also_online: Collection[str]) -> list[Seating]:
-        """Return every change of the seats with which this member agrees."""
+    def _options(self) -> Iterator[Seating]:
+        """Yield every change of the seats with which this member agrees."""
         view = self._view
         if view.is_closing or view.head.step == self._terms.steps:
-            return []
-        online = view.online.union(also_online)
+            return
+        # A seat locks stake, so no other member's word makes an applicant count as online.
         # Whoever has had a chance goes to the back. With a good lot, it could otherwise waste one seat after another.
-        queue = sorted((wallet for wallet in view.waiting if wallet in online), key=self._offers_to)
+        queue = sorted((wallet for wallet in view.waiting if wallet in view.online), key=self._offers_to)
         if not view.head.launch and not self._has_gathered(queue):
             queue = []
+        yield from self._seatings_from(queue)
+
+        # An applicant that shows itself to only some members splits them. They then accept a single applicant from
+        # ever further down their queues, and at last none. So the best lot that a quorum sees wins first.
+        places = int(self._disputed_seconds / (GATHER_SECONDS + self._timing.patience))
+        for place in range(min(places, len(queue) + 1)):
+            yield from self._seatings_from(queue[place : place + 1])
+
+    def _seatings_from(self, queue: Sequence[str]) -> Iterator[Seating]:
+        """Yield the seatings that remove at most one idle trainer, and fill the free seats from `queue`."""
+        seated = self._view.seated
 
         def fill(kept: Collection[str]) -> Seating:
             return Seating(sorted([*kept, *queue[: self._terms.seats - len(kept)]]))
 
-        free_seats = self._terms.seats - len(view.seated)
+        free_seats = self._terms.seats - len(seated)
         idle = self._absent()
         if len(queue) > free_seats:
             idle |= self._failed_alone()
-        options = [fill(view.seated.keys() - {wallet}) for wallet in sorted(idle)]
+        for wallet in sorted(idle):
+            yield fill(seated.keys() - {wallet})
         if queue and free_seats:
-            options.append(fill(view.seated))
-        return options
+            yield fill(seated)
 
     def _offers_to(self, wallet: str) -> int:
         return self._view.offers.get(wallet, 0)
@@ -112,14 +155,14 @@ class SeatAllocator:
         return view.online.issuperset(view.waiting) or self._observed_at >= self._too_few_at + GATHER_SECONDS
 
     def _absent(self) -> set[str]:
-        """Return the trainers that have been offline or paused for too long."""
+        """Return the trainers that are offline or paused, and have been for too long."""
         absent = set()
         for wallet, seconds in self._absent_seconds.items():
             # Members pay the gas of each seating, so a trainer that keeps coming and going gets ever more time.
             returns = max(0, self._offers_to(wallet) - 1)
             if seconds >= self._timing.clock.seat_seconds * (1 + returns):
                 absent.add(wallet)
-        return absent
+        return absent - self._view.online
 
     def _failed_alone(self) -> set[str]:
         """Return the trainer whose turn alone has just failed, while the job has made no progress since."""

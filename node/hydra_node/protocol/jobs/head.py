@@ -1,7 +1,7 @@
 """A job's head: how far its committee has certified the training, and which launch continues from there.
 
 The committee moves the head in two ways, by certifying steps and by restarting (see docs/explanation/audit.md). This
-module reads those moves from the chain's events. The third move, a seating, changes only the head's `link`.
+module reads those moves from the chain's events. The third move, a seating, changes neither step nor launch.
 """
 
 from collections.abc import Sequence
@@ -42,11 +42,13 @@ class Head:
         restarts: The restart that began each launch, in order.
         certifications: The certification of each segment, in order.
         link: The digest of the latest move, which the next one must name.
+        seatings: The number of seatings.
     """
 
     restarts: tuple[Restart, ...] = ()
     certifications: tuple[Certification, ...] = ()
     link: bytes = bytes(32)
+    seatings: int = 0
 
     @property
     def step(self) -> int:
@@ -83,6 +85,10 @@ class Head:
         """The trainers that the committee has convicted. Only a final round slashes them."""
         return frozenset(wallet for restart in self.restarts for wallet in restart.launch.expelled)
 
+    def is_level_with(self, other: "Head") -> bool:
+        """Return whether another head has the same launches and step, as it does if only seatings lie between them."""
+        return self.restarts == other.restarts and self.step == other.step
+
     def is_open_to(self, wallet: str) -> bool:
         """Return whether the current launch takes a trainer in, or is reserved for another one's turn."""
         if not self.restarts:
@@ -116,7 +122,8 @@ def _advance(head: Head, moves: Sequence[Certified | Restarted | Seated]) -> Hea
         elif isinstance(move, Certified):
             certifications.append(Certification(move.launch, step, move.certificate, move.signers))
             step = move.certificate.step
-    return Head(tuple(restarts), tuple(certifications), moves[-1].link)
+    seatings = head.seatings + sum(isinstance(move, Seated) for move in moves)
+    return Head(tuple(restarts), tuple(certifications), moves[-1].link, seatings)
 
 
 _HEAD = Fold((Certified, Restarted, Seated), Head(), _advance)

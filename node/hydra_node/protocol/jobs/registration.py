@@ -26,6 +26,8 @@ from hydra_node.system import terminal
 
 MAX_WASTED_OFFERS = 3
 """How many seats an applicant may turn down in one job. Each offer costs a validator gas."""
+MIN_STAY_SECONDS = 600
+"""A trainer that leaves its seat before the first launch has turned it down, unless it joined at least so long ago."""
 
 _DOMAIN = "peer-binding"
 
@@ -74,6 +76,7 @@ class JoinedTrainers:
         seated_in: The launch during which each wallet last got a seat; 0 before the first.
         unseated_at: The number of certified steps at which each wallet lost its seat, unless it has one again.
         offers: How often the committee has given or offered a seat to each wallet.
+        wasted_offers: How many of those seats each wallet has turned down.
         left: The wallets that have left since the work began. Their stake stays allocated.
         expelled: The wallets that the committee has convicted.
         slashed: The wallets whose stake a final round has taken.
@@ -85,6 +88,7 @@ class JoinedTrainers:
     seated_in: Mapping[str, int] = field(default_factory=dict)
     unseated_at: Mapping[str, int] = field(default_factory=dict)
     offers: Mapping[str, int] = field(default_factory=dict)
+    wasted_offers: Mapping[str, int] = field(default_factory=dict)
     left: frozenset[str] = frozenset()
     expelled: frozenset[str] = frozenset()
     slashed: frozenset[str] = frozenset()
@@ -109,7 +113,7 @@ class JoinedTrainers:
 
     def has_wasted_offers(self, wallet: str) -> bool:
         """Return whether a wallet has turned down so many seats that it is offered no more."""
-        return wallet not in self.seated_in and self.offers.get(wallet, 0) >= MAX_WASTED_OFFERS
+        return wallet not in self.seated_in and self.wasted_offers.get(wallet, 0) >= MAX_WASTED_OFFERS
 
     def workers_of(self, step: int, lead_steps: int) -> frozenset[str]:
         """Return the liable peers that may appear in a step, if swarms work at most `lead_steps` ahead of the head."""
@@ -131,6 +135,7 @@ class JoinedTrainers:
 class _Enrolling:
     """What it takes to continue an `enrollment`: the current `launch`, and each wallet's validly bound peer in `peers`.
 
+    `joined_at` has the chain's time of each wallet's latest join.
     The other fields are mutable forms of those in `JoinedTrainers`. Threads share a state, so only a `copy` may change.
     """
 
@@ -140,22 +145,28 @@ class _Enrolling:
     seated_in: dict[str, int] = field(default_factory=dict)
     unseated_at: dict[str, int] = field(default_factory=dict)
     offers: Counter[str] = field(default_factory=Counter)
+    wasted_offers: Counter[str] = field(default_factory=Counter)
+    joined_at: dict[str, int] = field(default_factory=dict)
 
     def copy(self) -> "_Enrolling":
         tables = (self.peers.copy(), self.seated_in.copy(), self.unseated_at.copy(), self.offers.copy())
-        return _Enrolling(self.enrollment, self.launch, *tables)
+        return _Enrolling(self.enrollment, self.launch, *tables, self.wasted_offers.copy(), self.joined_at.copy())
 
     def reseat(self, event: events.Seated, head_step: int) -> None:
         before = self.seated_in.keys() - self.unseated_at.keys()
         after = [wallet for wallet, is_taken in zip(event.trainers, event.taken, strict=True) if is_taken]
         self.offers.update(set(event.trainers) - before)
+        self.wasted_offers.update(set(event.trainers).difference(before, after))
         self.unseated_at.update(dict.fromkeys(before.difference(after), head_step))
         for wallet in after:
             if wallet not in before:
                 self.seated_in[wallet] = self.launch
                 self.unseated_at.pop(wallet, None)
 
-    def forget(self, wallet: str) -> None:
+    def forget(self, wallet: str, left_at: int) -> None:
+        stayed = left_at - self.joined_at.pop(wallet, 0)
+        if wallet in self.seated_in and stayed < MIN_STAY_SECONDS:
+            self.wasted_offers[wallet] += 1
         self.peers.pop(wallet, None)
         self.seated_in.pop(wallet, None)
         self.unseated_at.pop(wallet, None)
@@ -180,6 +191,7 @@ def _enroll(
         match event:
             case events.TrainerJoined():
                 joins[event.trainer] = event
+                state.joined_at[event.trainer] = event.timestamp
                 first_joins.setdefault(event.trainer, event)
             case events.Seated():
                 state.reseat(event, head_of(history, event.job_id, before=event).step)
@@ -190,7 +202,7 @@ def _enroll(
                 left.add(event.trainer)
             case events.TrainerLeft():  # it has never worked, so it may join again, with any key
                 joins.pop(event.trainer, None)
-                state.forget(event.trainer)
+                state.forget(event.trainer, event.timestamp)
             case events.TrainerBanned():
                 slashed.add(event.trainer)
 
@@ -207,6 +219,7 @@ def _enroll(
         seated_in=state.seated_in,
         unseated_at=state.unseated_at,
         offers=state.offers,
+        wasted_offers=state.wasted_offers,
         left=frozenset(left),
         expelled=frozenset(expelled),
         slashed=frozenset(slashed),
@@ -322,16 +335,21 @@ def require_open(client: ChainClient, job_id: int) -> None:
         )
 
 
-def join(client: ChainClient, identity: Identity, job_id: int) -> None:
-    """Bind the peer and apply for a seat, unless this wallet has joined the job. Raises RegistrationError."""
-    entry = client.training.trainer(job_id, client.address)
-    if entry.banned:
-        raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
+def require_offers_left(client: ChainClient, job_id: int) -> None:
+    """Raise RegistrationError if this wallet has turned down so many of a job's seats that it is offered no more."""
     if enrollment_of(client, job_id).has_wasted_offers(client.address):
         raise RegistrationError(
             f"the wallet {client.address} has turned down {MAX_WASTED_OFFERS} seats in job {job_id}",
             remedy="join another job",
         )
+
+
+def join(client: ChainClient, identity: Identity, job_id: int) -> None:
+    """Bind the peer and apply for a seat, unless this wallet has joined the job. Raises RegistrationError."""
+    entry = client.training.trainer(job_id, client.address)
+    if entry.banned:
+        raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
+    require_offers_left(client, job_id)
     if not any(entry.peer_key):
         require_open(client, job_id)
         require_stake(client, job_id)

@@ -136,7 +136,10 @@ class JobFinder:
             return False
         if not registration.seconds_left(job_state(client.history, job_id), chain_time(client.rpc)):
             return False
-        if wallet in registration.enrollment_of(client, job_id).seated_in:  # its stake is still allocated there
+        enrollment = registration.enrollment_of(client, job_id)
+        if enrollment.has_wasted_offers(wallet):
+            return False
+        if wallet in enrollment.seated_in:  # its stake is still allocated there
             return wallet in (*occupancy.seated, *occupancy.waiting)
         stake = max(free_stake(client.history, wallet), self.options.planned_stake(client))
         return stake >= client.training.terms(job_id).stake
@@ -268,6 +271,7 @@ class JobFinder:
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
         """Check a job's terms, the stake and the disk, and return the bytes of the job's inputs that are missing."""
+        registration.require_offers_left(self.client, job_id)
         registration.release_ended(self.client)
         require_feasible(self.client, job_id, spec.steps * spec.global_batch)
         registration.require_stake(self.client, job_id, self.options.planned_stake(self.client))

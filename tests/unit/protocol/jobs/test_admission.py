@@ -30,6 +30,7 @@ from hydra_node.protocol.jobs.registration import (
     verify_binding,
 )
 from hydra_node.protocol.jobs.seats import candidates
+from hydra_node.roles.trainer.agent import FORMATION_SECONDS
 from tests.support.events import FakeHistory, make_event
 
 CHAIN, REGISTRY = 1337, "0x" + "aB" * 20
@@ -178,3 +179,13 @@ def test_an_applicant_is_a_candidate_only_while_its_stake_is_free(peer: Identity
     for change, is_free in ((Staked, True), (Allocated, False), (Released, True), (WithdrawRequested, False)):
         history.emit(change, role=Role.TRAINER, operator=ALICE, amount=100)
         assert bool(candidates(history, applied, 100)) == is_free
+
+
+@pytest.mark.parametrize(("seconds", "is_barred"), [(10, True), (int(FORMATION_SECONDS), False)])
+def test_waiting_in_vain_for_the_first_launch_wastes_no_seat(peer: Identity, seconds: int, is_barred: bool) -> None:
+    events = [bound(peer, ALICE)]
+    for attempt in range(MAX_WASTED_OFFERS):
+        began = 10_000 * attempt
+        leaving = replace(make_event(TrainerLeft, job_id=7, trainer=ALICE), timestamp=began + seconds)
+        events += [replace(joined(peer, ALICE), timestamp=began), seated(ALICE), leaving]
+    assert read(*events).has_wasted_offers(ALICE) == is_barred

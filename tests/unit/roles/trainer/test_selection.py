@@ -10,12 +10,12 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, TrainingOpened
+from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, Seated, TrainingOpened
 from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.enums import Kind, State
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import in_background
-from hydra_node.protocol.jobs.registration import RegistrationError, require_stake
+from hydra_node.protocol.jobs.registration import MAX_WASTED_OFFERS, RegistrationError, require_stake
 from hydra_node.roles.trainer import selection
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
@@ -152,3 +152,11 @@ async def test_a_pause_interrupts_the_trial_of_a_job(monkeypatch: pytest.MonkeyP
             assert await attended.get() == {7}
     finally:
         test_ended.set()
+
+
+def test_a_job_that_offers_this_wallet_no_more_seats_is_skipped_before_its_download() -> None:
+    client = chain(states={1: State.ACTIVE}, joined={}, reached={})
+    for _ in range(MAX_WASTED_OFFERS):
+        client.history.emit(Seated, job_id=1, trainers=[client.address], taken=[False])
+    with pytest.raises(RegistrationError, match="turned down"):
+        JobFinder(MagicMock(), client, MagicMock(), MagicMock())._check_before_download(1, MagicMock())

@@ -244,7 +244,7 @@ def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accou
     joined = dict.fromkeys([*(f"idle-{number}" for number in range(9)), "honest"], 0)
     head = Head()
     while head.step < 1000 * SEGMENT:
-        roster, opens_at = choose_roster(head, joined, [], SEGMENT)
+        roster, opens_at = choose_roster(head, joined, joined, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))
         if roster == ["honest"]:
             head = certified(head, opens_at)
@@ -256,7 +256,7 @@ def test_one_honest_trainer_finishes_a_long_job_among_many_that_stall(adds_accou
 def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
     head, turns = Head(), []
     while len(turns) < 4:
-        roster, opens_at = choose_roster(head, {"greedy": 0, "honest": 0}, [], SEGMENT)
+        roster, opens_at = choose_roster(head, {"greedy": 0, "honest": 0}, {"greedy", "honest"}, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))
         if len(roster) == 1:
             turns += roster
@@ -266,13 +266,13 @@ def test_a_trainer_that_forces_turns_does_not_get_them_all() -> None:
 
 def test_convictions_in_a_row_do_not_make_the_honest_take_turns() -> None:
     head = restarted(restarted(Head(), Launch(["a", "b", "c", "d"], [], 0)), Launch(["a", "b", "c"], ["d"], 0))
-    assert choose_roster(head, {"a": 0, "b": 0}, ["c"], SEGMENT) == (["a", "b"], 0)
+    assert choose_roster(head, {"a": 0, "b": 0}, {"a", "b"}, ["c"], SEGMENT) == (["a", "b"], 0)
 
 
 def test_a_trainer_that_is_too_slow_alone_does_not_keep_the_others_out() -> None:
     head, rosters = Head(), []
     for _ in range(6):
-        roster, opens_at = choose_roster(head, JOINED, [], SEGMENT)
+        roster, opens_at = choose_roster(head, JOINED, JOINED, [], SEGMENT)
         head = restarted(head, Launch(roster, [], opens_at))
         rosters.append("".join(roster))
     assert rosters == ["abc", "abc", "a", "abc", "b", "abc"]
@@ -293,3 +293,17 @@ def test_squatters_that_are_never_online_together_cannot_prevent_the_first_launc
     assert certifier.launch_to_start(20) is None
     certifier.on_trainers(one_seated_and_one_waiting, 1000)
     assert certifier.launch_to_start(1000) == Launch(["a"], [], 0)
+
+
+def test_hiding_avoids_no_turn_and_an_absent_trainers_turn_is_short() -> None:
+    certifier, rosters = following(0), []
+    for number in range(1, 7):
+        now = number * RECOVERY_SECONDS
+        certifier.on_trainers(Trainers(JOINED), now)
+        assert certifier.launch_to_start(now) is None, "a job whose trainers are all offline costs no gas"
+        certifier.on_trainers(Trainers(JOINED, frozenset("c")), now)
+        launch = certifier.launch_to_start(now)
+        assert launch is not None and certifier.endorses(launch, now)
+        certifier.on_head(restarted(certifier.head, launch), now)
+        rosters += launch.roster
+    assert rosters == list("cacbcc")

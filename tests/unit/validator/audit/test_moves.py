@@ -6,12 +6,15 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.bindings.events import Seated
+from hydra_node.chain.bindings.structs import Certificate, Seating, TrainingTerms
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.jobs.head import head_of
 from hydra_validator.audit import moves
 from hydra_validator.audit.certifier import Trainers
 from hydra_validator.audit.seating import SeatAllocator
+from tests.support.events import FakeHistory
 from tests.support.validator.members import certifier_of
 
 MEMBERS = "abcd"
@@ -52,3 +55,19 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
     await movers["a"].propose_if_due()
     *_, launch, signatures = send.call_args.args
     assert (launch.roster, signatures) == (["x", "y"], [b"a", b"c", b"d"])
+
+
+def test_seatings_rotate_the_payer_and_postpone_no_certificate() -> None:
+    bench, certifier = MagicMock(), certifier_of()
+    bench.services.watch.configure_mock(turn_seconds=1, client=MagicMock(address="a"))
+    bench.services.watch.find.return_value = [MagicMock(validator=each) for each in MEMBERS]
+    mover = moves.HeadMover(bench, certifier, SeatAllocator(certifier.timing, 0))
+    mover._next.due_at = {Certificate: 5, Seating: 5}
+    history: Any = FakeHistory()
+    waits = set()
+    for number in range(len(MEMBERS)):
+        history.emit(Seated, job_id=7, link=bytes([number]))
+        mover.on_head(head_of(history, 7))
+        waits.add(mover._turn_seconds(certifier.head))
+    assert waits == {0, 1, 2, 3}
+    assert mover._next.due_at == {Certificate: 5}

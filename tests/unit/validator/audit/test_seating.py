@@ -1,13 +1,15 @@
 """Who gets a seat, and who loses one. The job has three seats, needs two trainers, and has segments of ten steps."""
 
+from collections import Counter
 from dataclasses import replace
 
 import pytest
 
 from hydra_node.chain.bindings.structs import Certificate, Launch, Seating
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK
 from hydra_validator.audit.certifier import GATHER_SECONDS
-from hydra_validator.audit.seating import SeatAllocator, SeatView
+from hydra_validator.audit.seating import PAGE_SECONDS, PAGE_SIZE, SeatAllocator, SeatView, applicants_to_poll
 from tests.support.validator.members import CLOCK, timing_of
 
 EVERYBODY = Restart(0, Launch(list("abc"), [], 0))
@@ -91,3 +93,73 @@ def test_a_trainer_that_does_less_than_its_share_alone_is_replaced(steps: int, e
     view = replace(RUNNING, head=Head(restarts, (Certification(2, 0, Certificate(steps, b"", b"", ""), 1),)))
     assert watching(view).propose() == expected
     assert watching(offline(view, "de")).propose() is None
+
+
+@pytest.mark.parametrize(("online_of_ten", "is_replaced"), [(1, True), (4, True), (7, False)])
+def test_a_blinking_trainer_is_replaced_but_not_a_censored_one_with_a_flaky_link(
+    online_of_ten: int, is_replaced: bool
+) -> None:
+    seats = watching(RUNNING)
+    for now in range(1000):
+        seats.observe(RUNNING if now % 10 < online_of_ten else offline(RUNNING, "c"), now)
+    assert seats.endorses(seating("abe")) == is_replaced
+
+
+def test_a_trainer_that_is_back_in_time_keeps_its_seat() -> None:
+    seats = watching(offline(RUNNING, "c"), 1000)
+    seats.observe(RUNNING, 1001)
+    assert seats.propose() is None
+
+
+@pytest.mark.parametrize("seconds", [0, 1000])
+def test_a_proposer_cannot_lock_the_stake_of_an_applicant_that_is_offline(seconds: int) -> None:
+    seats = watching(offline(replace(RUNNING, seated={"a": 0, "b": 0}), "e"), seconds)
+    assert seats.endorses(seating("abd"))
+    assert not seats.endorses(seating("abe"))
+
+
+@pytest.mark.parametrize(("common", "expected"), [("ed", "abe"), ("", "ab")])
+def test_applicants_that_show_themselves_to_some_members_only_delay_the_next_lot(common: str, expected: str) -> None:
+    views = [replace(RUNNING, waiting="xyzed", online=frozenset("ab" + shown + common)) for shown in ("xy", "z")]
+    one, other = map(watching, views)
+    for now in range(200):
+        one.observe(views[0], now)
+        other.observe(views[1], now)
+        assert not (one.endorses(seating("abd")) and other.endorses(seating("abd")))
+        if (proposal := one.propose()) and other.endorses(proposal):
+            assert proposal == seating(expected)
+            return
+    pytest.fail("the members never agreed")
+
+
+def test_trainers_that_come_and_go_force_few_seatings_in_a_day() -> None:
+    sybils = frozenset(map(str, range(64)))
+    seats = SeatAllocator(timing_of(clock=PUBLIC_CLOCK), 0)
+    seated, offers, seatings = sybils, Counter(sybils), 0
+    for now in range(0, 86_400, 30):
+        waiting = sybils - seated
+        seats.observe(SeatView(RUNNING.head, dict.fromkeys(seated, 0), sorted(waiting), waiting, dict(offers)), now)
+        if proposal := seats.propose():
+            seated = frozenset(proposal.trainers)
+            offers.update(seated & waiting)
+            seatings += 1
+    assert seatings <= 2 * len(sybils) + 86_400 / PUBLIC_CLOCK.seat_seconds
+
+
+def test_newcomers_replace_trainers_that_are_gone_again_without_a_pause() -> None:
+    view = offline(replace(RUNNING, offers=dict.fromkeys("abc", 2)), "bc")
+    seats = watching(view, 2 * CLOCK.seat_seconds)
+    after = replace(view, seated=dict.fromkeys("abe", 0), waiting="dc", offers={**view.offers, "e": 1})
+    seats.observe(after, 2 * CLOCK.seat_seconds)
+    assert seats.propose() == seating("ade")
+
+
+@pytest.mark.parametrize("first_online", [0, 999])
+def test_a_crowd_of_applicants_costs_few_polls_and_hides_nobody(first_online: int) -> None:
+    queue = list(map(str, range(1000)))
+    found = set[str]()
+    for page in range(len(queue) // PAGE_SIZE + 2):
+        polled = applicants_to_poll(queue, found, seats=3, unix_time=page * PAGE_SECONDS)
+        assert len(polled) <= 2 * PAGE_SIZE
+        found = polled.intersection(queue[first_online:])
+    assert queue[first_online] in found
