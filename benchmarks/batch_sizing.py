@@ -6,7 +6,7 @@ table shows mean step time relative to an oracle that knows each step's costs, a
 its rivals. Intervals are 95% bootstrap intervals over seeds. `no_network` is `rl` with all weights at zero: it keeps
 the estimator, the forecast of periodic load and every rule.
 
-The `job_` cases have the sizes of real jobs, with micro-batches and no warmup. The oracle ignores micro-batches.
+The `seats_` and `job_` cases have the sizes of real jobs, and no warmup. The oracle ignores micro-batches.
 
 The results hold under the simulator's assumptions. `python -m benchmarks.batch_processes` runs real trainers.
 """
@@ -51,7 +51,17 @@ def fine_tuning(samples: int, micro_batch: int) -> Size:
 EQUAL_HOMES = replace(SCENARIOS["identical_local"], per_sample=0.05)
 UNEQUAL_HOMES = replace(SCENARIOS["local_steps"], per_sample=0.05)
 OWNED_HOMES = replace(UNEQUAL_HOMES, burst=0.02, churn=0.01)
+EQUAL_LAB = replace(SCENARIOS["identical"], per_sample=0.05)
+UNEQUAL_LAB = replace(SCENARIOS["recorded"], per_sample=0.05)
+VOLUNTEERS = replace(SCENARIOS["mix"], per_sample=0.05)
+DEFAULT_SIZES = [(4, Batch(32)), (8, Batch(128, 8)), (16, Batch(128))]
+"""The seats and batches of three synchronous jobs at default settings."""
 JOBS = {
+    **{
+        f"seats_{seats}_{name}": (scenario, Size(seats, batch, steps=100, warmup=0))
+        for seats, batch in DEFAULT_SIZES
+        for name, scenario in (("equal", EQUAL_LAB), ("unequal", UNEQUAL_LAB), ("mix", VOLUNTEERS))
+    },
     "job_equal_48_8": (EQUAL_HOMES, fine_tuning(48, 8)),
     "job_equal_32_4": (EQUAL_HOMES, fine_tuning(32, 4)),
     "job_equal_32_1": (EQUAL_HOMES, fine_tuning(32, 1)),

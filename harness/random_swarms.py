@@ -17,11 +17,32 @@ _PARTS = 100  # of a sample, in ideal sizes
 
 
 def random_job(rng: np.random.Generator) -> tuple[Batch, int]:
-    """Return a global batch and a number of workers."""
+    """Return a global batch and a number of workers, for a default job or a custom one."""
+    return _default_job(rng) if rng.random() < 0.5 else _custom_job(rng)
+
+
+def _default_job(rng: np.random.Generator) -> tuple[Batch, int]:
+    """Draw a job like those of `models.hyperparameters`, whose batch and seats grow together with the data.
+
+    The planner is not called, because every change to it would then change the trained weights.
+    """
+    samples_per_seat = int(rng.choice([4, 8, 8, 16, 32]))
+    seats = int(rng.choice([4, 8, 16, 32, 64], p=[0.4, 0.3, 0.22, 0.05, 0.03]))
+    total = min(samples_per_seat * seats, 512)
+    workers = seats if rng.random() < 0.5 else int(rng.integers(2, seats))
+    has_fixed_shapes = rng.random() < 0.4  # texts need no rounding to micro-batches
+    micro_batch = total // seats // int(rng.choice([1, 2])) if has_fixed_shapes else 1
+    has_local_steps = rng.random() < 0.2  # only closed jobs do
+    inner_steps = int(rng.integers(4, 64)) if has_local_steps else 1
+    return Batch(total * inner_steps, micro_batch, inner_steps), workers
+
+
+def _custom_job(rng: np.random.Generator) -> tuple[Batch, int]:
+    """Draw a job whose batch was chosen by its sponsor, or in a training loop of the user's own."""
     workers = int(rng.choice([2, 2, 3, 4, 4, 5, 6, 6, 8, 8, 8, 12, 16, 32]))
-    share = int(2 ** rng.uniform(0.7, 8))
+    share = int(2 ** rng.uniform(3, 8))
     micro_batch = 1
-    if rng.random() < 0.4:
+    if rng.random() < 0.25:
         micro_batch = int(rng.choice([2, 4, 8, 16]))
         share = micro_batch * int(rng.choice([1, 1, 2, 2, 3, 4, 8]))
     # Half of the jobs have the number of workers for which their batch was chosen.
@@ -52,7 +73,7 @@ class RandomSwarms:
         # If their steps are shorter than a time slice, those that share a core look slower throughout.
         brief = crowded & self._sometimes(0.25)
         self._crowding = np.where(brief & self._chance(0.5), self._between(1.2, 3.0), 1.0)
-        self._seconds_per_unit = np.where(brief, self._between(0.002, 0.015), self._between(0.02, 30.0))
+        self._seconds_per_unit = np.where(brief, self._between(0.002, 0.015), self._between(0.02, 120.0))
 
         # Machines and links. In a swarm, none, some or all are of one model.
         self._same_model = crowded | self._chance(rng.choice([0.0, 0.6, 1.0], (shape[0], 1), p=[0.55, 0.08, 0.37]))

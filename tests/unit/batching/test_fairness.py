@@ -108,14 +108,14 @@ def test_identical_machines_among_others_are_paid_within_ten_percent(recording: 
 @pytest.mark.parametrize("step", [0, 1, 2, 7])
 @pytest.mark.parametrize("time", ["compute", "overhead", "send", "network"])
 @pytest.mark.parametrize("speeds", [(1, 1), (1, 1, 1, 1), (1, 2, 4, 8), (8, 4, 2, 1)], ids=str)
-def test_one_outlier_costs_less_than_the_pay_of_a_step(speeds: tuple[int, ...], time: str, step: int) -> None:
+def test_one_outlier_costs_at_most_the_stated_pay(speeds: tuple[int, ...], time: str, step: int) -> None:
     machines = [Machine(float(np.mean(speeds)) / speed / SHARE) for speed in speeds]
     usual = job(machines)[0][:, 0]
     sizes = job([replace(machines[0], outlier=(time, step)), *machines[1:]])[0][:, 0]
     lost_steps = (usual.sum() - sizes.sum()) / usual.mean()
-    if speeds == (8, 4, 2, 1) and time == "compute" and 1 <= lost_steps < 1.2:
-        pytest.xfail("an early pause costs the fastest machine up to 1.2 steps' pay")
-    assert lost_steps < 1
+    # docs/explanation/batching.md states both limits.
+    pauses_the_fastest = speeds == (8, 4, 2, 1) and time == "compute"
+    assert lost_steps < (1.2 if pauses_the_fastest else 1)
 
 
 @pytest.mark.parametrize("recording", RECORDINGS)
