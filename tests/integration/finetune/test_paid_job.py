@@ -34,7 +34,8 @@ def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
     trainers = events["pay"]["items"]
     assert all(each["paid_wei"] == each["owed_wei"] > 0 == each["slashed_wei"] for each in trainers)
     assert len(trainers) == 2
-    assert events["before"]["accuracy"] < 0.5 and events["after"]["accuracy"] > 0.85
+    assert 0.5 < events["before"]["accuracy"] < 0.75, "the output layer is fitted, and the adapters are untrained"
+    assert events["after"]["accuracy"] > 0.85 and events["after"]["loss"] < events["before"]["loss"] / 2
 
     model = Path(events["model"]["folder"])
     log = map(json.loads, (model.parent / "logs" / "validator.jsonl").read_text().splitlines())
