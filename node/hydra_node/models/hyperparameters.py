@@ -214,7 +214,7 @@ def _critical_batch(samples: float) -> int:
     """Return a batch size, a power of two, that costs a job of so many `samples` in all little accuracy.
 
     The critical batch size grows with about the square root of the data, and hardly depends on the model (Zhang et al.
-    2024, arXiv 2410.21676). The trainers play no part in it, so that more of them cannot make the model worse.
+    2024, arXiv 2410.21676). The trainers play no part in it, so any number of them takes the same steps.
     """
     exponent = round(math.log2(math.sqrt(samples) / 2))
     return min(1 << max(0, exponent), MAX_DEFAULT_BATCH)
