@@ -221,7 +221,7 @@ def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validat
     from sklearn.metrics import r2_score
 
     with torch.no_grad():
-        module.eval()
+        module.eval()  # in training mode, a table's network adds noise to its inputs
         parts = torch.split(torch.from_numpy(features), _SCORED_AT_ONCE)
         outputs = torch.cat([module(part) for part in parts]).numpy()
         module.train()
