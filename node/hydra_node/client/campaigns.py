@@ -12,7 +12,7 @@ from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.campaign_status import CampaignStatus, campaign_status
-from hydra_node.roles.sponsor.campaigns import follow, inviting
+from hydra_node.roles.sponsor.campaigns import follow, inviting, names
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.spelling import api_class
 
@@ -46,6 +46,7 @@ class Campaign(Escrowed[Dataset]):
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
         """
+        names.check_source("data", data)
         source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
         number = workflow.submit(

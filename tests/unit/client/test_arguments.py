@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
-from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, PaymentOptions, ReadOptions
+from hydra_node import Campaign, CampaignRequest, Client, Config, HydraError, JobRequest, PaymentOptions, ReadOptions
 from hydra_node.system.processes import python_command
 
 job: Any = partial(JobRequest, model="mlp", data="a.csv")
@@ -28,6 +28,8 @@ campaign: Any = partial(CampaignRequest, reference="a.csv", reward=1)
         (lambda _: campaign(reference=None), "expected str or Path"),
         (lambda _: job(training={"steps": 5}), "`training` is of type dict; expected TrainingOptions"),
         (lambda _: job(columns=ReadOptions(label=3)), "`label` is of type int"),
+        (lambda _: job(data=""), "is empty"),
+        (lambda client: Campaign(client.session, 1).submit(""), "is empty"),
         (lambda _: Client("playground"), "expected Config"),
         (lambda client: client.job("1"), "number is of type str"),
         (lambda client: client.train(job="1"), "job is of type str"),
