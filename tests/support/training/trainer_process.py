@@ -50,9 +50,12 @@ async def main(options: dict[str, Any]) -> None:
     if trainer.follow:
         agent.FORMATION_SECONDS, agent.STALL_SECONDS = options["patience"]
     async with Host.start(folder, bootstrap=options["bootstrap"]) as host:
-        if trainer.follow:  # for one job, so that its error ends the process
+        if trainer.follow:  # so that a job's error ends the process
             finder = JobFinder(host, client, trainer, report)
-            await Trainer(finder, await finder.next_job()).run()
+            while True:
+                chosen = await finder.next_job()
+                await Trainer(finder, chosen).run()
+                finder.release(chosen.job.job_id)
         else:
             await agent.train(host, client, trainer, report)
 

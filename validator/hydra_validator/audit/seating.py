@@ -71,14 +71,16 @@ class SeatAllocator:
         """Note the latest view. Call this regularly, since it also lets time pass."""
         elapsed = min(now - self._observed_at, self._timing.clock.seat_seconds / MIN_OBSERVATIONS)
         self._count_absence(view, elapsed)
-        if view.seated != self._view.seated:
-            self._disputed_seconds = 0.0
-        elif any(self._options()):
+        has_moved = view.seated != self._view.seated
+        if any(self._options()):
             self._disputed_seconds += elapsed
         if len(view.online) < self._terms.min_trainers:
             self._too_few_at = now
         self._view = view
         self._observed_at = now
+        # Not after every seating, or the applicants that caused a dispute would cause it again for each free seat.
+        if has_moved and not any(self._options()):
+            self._disputed_seconds = 0.0
 
     def _count_absence(self, view: SeatView, elapsed: float) -> None:
         # A second online makes up for one second of absence. If it erased all, a squatter would only have to blink.
@@ -100,18 +102,22 @@ class SeatAllocator:
 
     def propose(self) -> Seating | None:
         """Return the seating to propose, if one is due."""
-        # Trainers could hide from different members, so that no two members agree on the list of the idle ones. A
-        # seating therefore removes at most one trainer, and each proposal tries another.
-        options = list(self._options())
-        self._proposals += 1
-        return options[self._proposals % len(options)] if options else None
+        # Trainers could hide from different members, so that no two members agree on the list of the idle ones. In a
+        # dispute, each proposal therefore tries another seating, such as the removal of only one of them.
+        options = list(dict.fromkeys(tuple(each.trainers) for each in self._options()))
+        self._proposals = self._proposals + 1 if self._dispute_rounds else 0
+        return Seating(list(options[self._proposals % len(options)])) if options else None
 
     def endorses(self, seating: Seating) -> bool:
         """Return whether this member would sign another one's proposal."""
         return seating in self._options()
 
+    @property
+    def _dispute_rounds(self) -> int:
+        return int(self._disputed_seconds / (GATHER_SECONDS + self._timing.patience))
+
     def _options(self) -> Iterator[Seating]:
-        """Yield every change of the seats with which this member agrees."""
+        """Yield every change of the seats with which this member agrees, beginning with the one that it prefers."""
         view = self._view
         if view.is_closing or view.head.step == self._terms.steps:
             return
@@ -124,12 +130,11 @@ class SeatAllocator:
 
         # An applicant that shows itself to only some members splits them. They then accept a single applicant from
         # ever further down their queues, and at last none. So the best lot that a quorum sees wins first.
-        places = int(self._disputed_seconds / (GATHER_SECONDS + self._timing.patience))
-        for place in range(min(places, len(queue) + 1)):
+        for place in range(min(self._dispute_rounds, len(queue) + 1)):
             yield from self._seatings_from(queue[place : place + 1])
 
     def _seatings_from(self, queue: Sequence[str]) -> Iterator[Seating]:
-        """Yield the seatings that remove at most one idle trainer, and fill the free seats from `queue`."""
+        """Yield the seatings that replace idle trainers or remove one, and that fill the free seats from `queue`."""
         seated = self._view.seated
 
         def fill(kept: Collection[str]) -> Seating:
@@ -137,8 +142,11 @@ class SeatAllocator:
 
         free_seats = self._terms.seats - len(seated)
         idle = self._absent()
-        if len(queue) > free_seats:
+        replacements = len(queue) - free_seats
+        if replacements > 0:
             idle |= self._failed_alone()
+            if idle:
+                yield fill(seated.keys() - sorted(idle)[:replacements])
         for wallet in sorted(idle):
             yield fill(seated.keys() - {wallet})
         if queue and free_seats:

@@ -163,7 +163,7 @@ class JobEarnings:
 
 
 FORMATION_SECONDS = 900.0  # how long a following trainer waits for a job's other trainers, and for their lots
-STALL_SECONDS = 3600.0  # how long a following trainer waits once work has begun, when leaving is final
+STALL_SECONDS = 3600.0  # how long a following trainer goes unpaid in a running job before it looks for another
 STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
 
@@ -192,8 +192,8 @@ class Trainer:
 
     @property
     def has_moved_on(self) -> bool:
-        """Whether `run` has ended early, because this job has no seat for the trainer and another job does."""
-        return self._session.gave_up is GaveUp.NO_SEAT
+        """Whether `run` has ended early, because this job has no work for the trainer and another job does."""
+        return self._session.gave_up is GaveUp.MOVED_ON
 
     async def run(self) -> None:
         """Join, train and claim. Safe to cancel or kill at any time: a new trainer resumes from the chain.
@@ -331,7 +331,7 @@ class Trainer:
                 await decided
             elif other := await race(decided, monitor.retry(lambda: self._finder.until_seat_elsewhere(self.job))):
                 self._report(Notice(f"job {job_id} gave this trainer no seat; job {other} has one", Topic.MOVED_ON))
-                session.gave_up = GaveUp.NO_SEAT
+                session.gave_up = GaveUp.MOVED_ON
                 return
 
             if self._host.peer_id in monitor.active:
@@ -339,24 +339,29 @@ class Trainer:
                 self._report(Notice(f"job {job_id}: got a seat ({occupancy_of(self._client, job_id)})", Topic.SEATED))
 
     async def _give_up_if_stalled(self) -> None:
-        """Stop once the job has paid next to nothing for a while, unless the operator has chosen to stay."""
+        """Look for other work once the job has paid next to nothing for a while, unless the operator chose the job."""
         spec = self.job.spec
         step_seconds = estimate(spec, self.job.terms, self._samples_per_s, 0, 0).slow_link_seconds / spec.steps
         while self._options.follow:
             credited = self._session.credited
             had_begun = self._has_begun()
-            was_waiting = self._session.awaits_seat
             seconds = STALL_SECONDS + 10 * step_seconds if had_begun else self._formation_seconds()
             # Windows' clock runs on while the computer sleeps. A night then counts as one part, and not as a stall.
             for _ in range(STALL_PARTS):
                 await asyncio.sleep(seconds / STALL_PARTS)
-                was_waiting |= self._session.awaits_seat
-            if had_begun and was_waiting:
-                continue  # a trainer without a seat earns nothing, however well the job runs
             hourly_pay = (self._session.credited - credited) * self.job.terms.rate_per_sample * 3600 / seconds
             is_unpaid = hourly_pay < MIN_UTILIZATION * self._options.least_hourly_pay(self._client.currency)
-            if is_unpaid and self._has_begun() == had_begun:
-                self._session.gave_up = GaveUp.STALLED
+            if not is_unpaid or self._has_begun() != had_begun:
+                continue
+            if not had_begun:
+                self._session.gave_up = GaveUp.NEVER_BEGAN
+                return
+            # To leave now would be final and free no stake, so whoever stalled the job would have its pay to itself.
+            # The trainer stays enrolled instead, and comes back when it has nothing better to do.
+            if other := await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id)):
+                self._finder.defer(self._job_id, spent=0.0)  # or it would come first again, as a job in progress
+                self._report(Notice(f"job {self._job_id} has stalled; job {other} has a free seat", Topic.MOVED_ON))
+                self._session.gave_up = GaveUp.MOVED_ON
                 return
 
     def _formation_seconds(self) -> float:
@@ -366,20 +371,20 @@ class Trainer:
         return pace.application_seconds(self.job.spec, clock, duration) + FORMATION_SECONDS
 
     async def _stop_working(self) -> None:
-        """Leave a stalled or dropped job, and say what happens next. Raises RegistrationError if it never began."""
+        """Leave a job that is given up, and say what happens next. Raises RegistrationError if it never began."""
         job_id = self._job_id
         gave_up = self._session.gave_up
         self._session.unload()
+        if gave_up is GaveUp.NEVER_BEGAN:
+            if await self._monitor.retry(lambda: asyncio.to_thread(registration.leave_if_unused, self._client, job_id)):
+                raise registration.RegistrationError("too few trainers joined, so this one left; no stake stays locked")
+            raise registration.RegistrationError("it began just as this trainer was leaving, so it is tried again")
         if gave_up is GaveUp.DROPPED:
             await self._session.hand_over()  # so that its last steps are certified while it is still a trainer
-        if gave_up is not None:
-            is_stalled = gave_up is GaveUp.STALLED
             await self._monitor.retry(lambda: asyncio.to_thread(registration.leave, self._client, job_id))
             if not await self._monitor.retry(lambda: asyncio.to_thread(registration.has_joined, self._client, job_id)):
-                cause = "too few trainers joined" if is_stalled else "the job was dropped"
-                raise registration.RegistrationError(f"{cause}, so this trainer left; no stake stays locked")
-            fate = "has stalled" if is_stalled else "was dropped"
-            text = f"left job {job_id}, which {fate}; earlier work is still paid, and the stake returns when it ends"
+                raise registration.RegistrationError("the job was dropped, so this trainer left; no stake stays locked")
+            text = f"left job {job_id}; earlier work is still paid, and the stake returns when it ends"
             self._report(Notice(text, Topic.LEFT))
         if self._client.address in self._monitor.head.expelled:
             text = f"job {job_id}: validators found a false step by this trainer and expelled it"

@@ -108,11 +108,16 @@ class JobFinder:
         move_at = time.monotonic() + pace.application_seconds(job.spec, clock, duration) + patience
         while True:
             await asyncio.sleep(FULL_JOB_PATIENCE * patience)
-            if occupancy_of(client, job.job_id).is_full or time.monotonic() >= move_at:
-                vacancies = await asyncio.to_thread(self._vacancies)
-                if vacancies:
-                    break
-        self.search.move_on(job.job_id)
+            is_due = occupancy_of(client, job.job_id).is_full or time.monotonic() >= move_at
+            if is_due and (other := await self.seat_elsewhere(job.job_id)):
+                return other
+
+    async def seat_elsewhere(self, job_id: int) -> int | None:
+        """Return another job with a free seat for this wallet, if there is one, and prefer it to this one."""
+        vacancies = await asyncio.to_thread(self._vacancies)
+        if not vacancies:
+            return None
+        self.search.move_on(job_id)
         best = self.search.rank(vacancies)[0]
         self.retry_at.pop(best, None)  # or an earlier failure would put it behind the job that gave no seat
         return best
@@ -136,13 +141,16 @@ class JobFinder:
             return False
         if not registration.seconds_left(job_state(client.history, job_id), chain_time(client.rpc)):
             return False
+        terms = client.training.terms(job_id)
+        if head_of(client.history, job_id).step == terms.steps:
+            return False
         enrollment = registration.enrollment_of(client, job_id)
         if enrollment.has_wasted_offers(wallet):
             return False
         if wallet in enrollment.seated_in:  # its stake is still allocated there
             return wallet in (*occupancy.seated, *occupancy.waiting)
         stake = max(free_stake(client.history, wallet), self.options.planned_stake(client))
-        return stake >= client.training.terms(job_id).stake
+        return stake >= terms.stake
 
     def release(self, job_id: int) -> None:
         """Note that a job is no longer in progress."""

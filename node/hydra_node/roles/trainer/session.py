@@ -60,9 +60,9 @@ def grace_seconds(spec: TrainingSpec, samples_per_s: float) -> float:
 class GaveUp(Enum):
     """Why a trainer has stopped working on an unfinished job."""
 
-    STALLED = auto()
+    NEVER_BEGAN = auto()
     DROPPED = auto()
-    NO_SEAT = auto()
+    MOVED_ON = auto()
 
 
 @dataclass

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from harness.single_process import train_single
-from hydra_node.chain.bindings.events import Certified, JobOpened, TrainerLeft
+from hydra_node.chain.bindings.events import Certified, JobOpened
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine.evaluate import read_checkpoint
@@ -16,7 +16,7 @@ from hydra_node.ipfs.blockstore import tags
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.job import final_checkpoint
-from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
+from hydra_node.protocol.jobs.registration import has_joined, stake_up_to, unallocated_stake
 from tests.support.chain.committee import begin_training, form_committee, skip_time
 from tests.support.chain.history import wait_for_event
 from tests.support.training import chaos
@@ -210,7 +210,7 @@ async def test_a_follower_leaves_a_job_that_nobody_else_joins(tmp_path: Path) ->
         assert unallocated_stake(world.client(A)) == STAKE
 
 
-async def test_a_follower_stops_two_segments_ahead_and_leaves_if_nothing_is_certified(tmp_path: Path) -> None:
+async def test_a_follower_stops_two_segments_ahead_and_moves_on_if_nothing_is_certified(tmp_path: Path) -> None:
     """Otherwise a sponsor's own committee could use, or hold, every unattended trainer until its job expires."""
     async with World.start(tmp_path) as world:
         job = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 4000, min_trainers=1)))
@@ -219,9 +219,13 @@ async def test_a_follower_stops_two_segments_ahead_and_leaves_if_nothing_is_cert
         follower = await world.train(A, patience=(15, 3))
         await follower.wait_for(is_("joined"))
         await asyncio.to_thread(begin_training, committee, job)
-        await follower.wait_for(is_("left"))
-        await follower.wait_for(is_("awaiting_settlement"))
-        await seen(world, TrainerLeft, trainer=wallet(A).address)
+        await follower.wait_for(lambda _: len(follower.steps()) >= LEAD_SEGMENTS * SEGMENT_STEPS)
+
+        other = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40)))
+        await asyncio.to_thread(stake_up_to, world.client(A), STAKE)
+        await asyncio.to_thread(form_committee, committee, other)
+        await follower.wait_for(lambda event: event["event"] == "joined" and event["job"] == other)
+        assert not committee.training.trainer(job, wallet(A).address).left_at, "it could never return"
         assert len(follower.steps()) == LEAD_SEGMENTS * SEGMENT_STEPS
 
 

@@ -86,6 +86,20 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
     assert sum(call.args[0] for call in sleep.await_args_list) > last_lot > agent.FORMATION_SECONDS
 
 
+async def test_no_stall_drives_a_follower_out_of_a_running_job_for_good(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A trainer that drags out its turn alone would otherwise have the rest of the job to itself."""
+    trainer = make_trainer(monkeypatch, TrainerOptions(tmp_path, follow=True, min_pay=1), asyncio.Queue())
+    other_job_by_hour = AsyncMock(side_effect=[None] * 24 + [8])
+    monkeypatch.setattr(JobFinder, "seat_elsewhere", other_job_by_hour)
+    monkeypatch.setattr(agent, "asyncio", SimpleNamespace(sleep=AsyncMock()))
+
+    await trainer._give_up_if_stalled()
+
+    assert trainer.has_moved_on and other_job_by_hour.await_count == 25
+
+
 async def test_trainer_leaves_the_swarm_pauses_and_resumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reason = MagicMock(return_value="it is noon")
     events = asyncio.Queue[tuple[str, str]]()
@@ -180,6 +194,8 @@ async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
 
 
 def test_a_night_of_sleep_is_no_stall(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(JobFinder, "seat_elsewhere", AsyncMock(return_value=8))
+
     async def sleep_while_training() -> None:
         events = asyncio.Queue[tuple[str, str]]()
         options = TrainerOptions(tmp_path, follow=True, min_pay=1)

@@ -12,6 +12,7 @@ from hydra_validator.audit.certifier import GATHER_SECONDS
 from hydra_validator.audit.seating import PAGE_SECONDS, PAGE_SIZE, SeatAllocator, SeatView, applicants_to_poll
 from tests.support.validator.members import CLOCK, timing_of
 
+DISPUTE = GATHER_SECONDS + timing_of().patience
 EVERYBODY = Restart(0, Launch(list("abc"), [], 0))
 APPLYING = SeatView(waiting="ecadb", online=frozenset("abcde"))
 RUNNING = SeatView(Head((EVERYBODY,)), dict.fromkeys("abc", 0), "ed", frozenset("abcde"), dict.fromkeys("abc", 1))
@@ -82,9 +83,31 @@ def test_a_member_that_slept_finds_nobody_absent() -> None:
 
 
 def test_members_that_miss_different_trainers_agree_on_the_common_one() -> None:
-    one, other = (watching(offline(RUNNING, hidden), CLOCK.seat_seconds) for hidden in ("ac", "bc"))
-    proposals = [one.propose(), one.propose()]
+    one, other = (watching(offline(RUNNING, hidden), CLOCK.seat_seconds + DISPUTE) for hidden in ("ac", "bc"))
+    proposals = [one.propose() for _ in range(3)]
     assert [each for each in proposals if each and other.endorses(each)] == [seating("abe")]
+
+
+def test_trainers_that_have_returned_replace_all_sleeping_ones_at_once() -> None:
+    second_day = offline(replace(RUNNING, offers=dict.fromkeys("abcde", 2)), "abc")
+    seats = watching(second_day, 2 * CLOCK.seat_seconds)
+    assert seats.propose() == seats.propose() == seating("cde")
+
+
+def test_applicants_that_split_the_members_cost_their_delay_once_for_all_seats() -> None:
+    members = {shown: watching(SeatView()) for shown in ("abc", "xyzabc")}
+    one, other = members.values()
+    seated: dict[str, int] = {}
+    for now in range(int(5 * DISPUTE)):
+        waiting = [wallet for wallet in "xyzabc" if wallet not in seated]
+        for shown, member in members.items():
+            member.observe(SeatView(RUNNING.head, seated, waiting, frozenset(shown)), now)
+        if (proposal := one.propose()) and other.endorses(proposal):
+            seated = dict.fromkeys(proposal.trainers, 1)
+    assert list(seated) == list("abc")
+
+    one.observe(replace(RUNNING, seated={"a": 1, "b": 1}), 5 * DISPUTE)
+    assert not one.endorses(seating("abd")), "once the dispute is over, the lots count again"
 
 
 @pytest.mark.parametrize(("steps", "expected"), [(0, seating("bce")), (3, seating("bce")), (4, None)])
