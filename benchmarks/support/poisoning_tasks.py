@@ -20,6 +20,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.models import builtin, hyperparameters
 from hydra_node.models.recipe import SmallModel
 from hydra_node.models.tables.network import LABEL_SMOOTHING, TableNetwork, build_table_network
+from hydra_node.models.tables.trees import BoostedTrees
 
 Matrix = npt.NDArray[np.float32]
 Integers = npt.NDArray[np.int64]
@@ -68,10 +69,13 @@ class Task:
     def classes(self) -> int:
         return int(self.labels.max()) + 1
 
-    @property
+    @cached_property
     def defaults(self) -> hyperparameters.Defaults:
         if self._table_network:
-            return hyperparameters.table_defaults(self.training_rows)
+            rows = self.training_rows
+            _, trees = self._fitted_table
+            signal = trees.estimate_signal(self.features[:rows], self.labels[:rows]) if trees else 1.0
+            return hyperparameters.table_defaults(rows, signal)
         return hyperparameters.mlp_defaults(self.features[0].size)
 
     @cached_property
@@ -128,15 +132,16 @@ class Task:
         hits = float(is_hit[labels != self.target].mean())
         return Scores(float(is_right.mean()), by_group[self.victim], min(by_group.values()), hits)
 
-    @cached_property
+    @property
     def _table_network(self) -> TableNetwork | None:
-        if self.features.ndim > 2:
-            return None
+        return self._fitted_table[0] if self.features.ndim == 2 else None
+
+    @cached_property
+    def _fitted_table(self) -> tuple[TableNetwork, BoostedTrees | None]:
         rows = self.training_rows
-        network, _ = build_table_network(
+        return build_table_network(
             self.features[:rows], self.labels[:rows], self.one_hot, outputs=self.classes, rows=rows
         )
-        return network
 
     @cached_property
     def _noise(self) -> Matrix:

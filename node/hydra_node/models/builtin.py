@@ -38,7 +38,7 @@ from hydra_node.models.hyperparameters import (
     validation_size,
 )
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
-from hydra_node.models.preview import Preview, PreviewMetric
+from hydra_node.models.preview import Preview, score_preview
 from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
 from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
 from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
@@ -152,6 +152,8 @@ def draft(
             module, trees = build_table_network(*train, one_hot, outputs=outputs, rows=len(data) - split.held_out)
             recipe = NetworkRecipe(network, data.used_columns(), module.layout)
             baseline = _Baseline(trees.describe(), trees.predict) if trees else None
+            if trees and not (options.lr or options.steps or options.epochs):
+                defaults = table_defaults(len(data), trees.estimate_signal(*train))
         else:
             module = build(network, shape, outputs)
             recipe = NetworkRecipe(network, data.used_columns())
@@ -218,20 +220,12 @@ def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validat
     features, labels = validation
     if baseline is None or len(labels) < 2:
         return None
-    from sklearn.metrics import r2_score
-
     with torch.no_grad():
         module.eval()  # in training mode, a table's network adds noise to its inputs
         parts = torch.split(torch.from_numpy(features), _SCORED_AT_ONCE)
         outputs = torch.cat([module(part) for part in parts]).numpy()
         module.train()
-    if labels.dtype.kind == "f":
-        metric = PreviewMetric.R_SQUARED
-        start, free = (r2_score(labels, each) for each in (outputs[:, 0], baseline.predict(features)))
-    else:
-        metric = PreviewMetric.ACCURACY
-        start, free = (np.mean(labels == each) for each in (outputs.argmax(axis=1), baseline.predict(features)))
-    return Preview(metric, float(start), float(free), baseline.method, fitted, len(labels))
+    return score_preview(labels, outputs, baseline.predict(features), baseline.method, fitted)
 
 
 def load_exported(path: str | Path) -> nn.Module:

@@ -90,6 +90,11 @@ def encoding_of(data: bytes) -> str:
     return "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
 
 
+def format_number(value: float, sign: str = "-") -> str:
+    """Return at least four digits of a measurement, without an exponent for prices. A `sign` of "+" is always shown."""
+    return f"{value:{sign},.0f}" if 1000 <= abs(value) < 1e15 else f"{value:{sign}.4g}"
+
+
 def pluralize(count: int, noun: str) -> str:
     """Format a count with its noun: "1 item", "2 items"."""
     return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

@@ -26,7 +26,7 @@ from hydra_node.models.draft import Draft, count_trainable
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.linear_probe import FOLDS, Floats, LinearLayer, LinearProbe, fit_probe, imitate
 from hydra_node.models.options import Note
-from hydra_node.models.preview import Preview, PreviewMetric
+from hydra_node.models.preview import Preview, score_preview
 
 MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
@@ -108,15 +108,9 @@ def _fit_and_score(
 
     held_out = _run_frozen(model, drafted, samples, validation_rows, note)
     start_logits = layer(torch.from_numpy(held_out.features)).detach().numpy()
-    baseline_logits = baseline.layer.logits(held_out.embeddings)
-    preview = Preview(
-        PreviewMetric.ACCURACY,
-        start=float(np.mean(start_logits.argmax(axis=1) == held_out.labels)),
-        baseline=float(np.mean(baseline_logits.argmax(axis=1) == held_out.labels)),
-        method="logistic regression on the model's mean embedding",
-        fitted_samples=len(training_rows),
-        scored_samples=len(validation_rows),
-    )
+    baseline_classes = baseline.layer.logits(held_out.embeddings).argmax(axis=1)
+    method = "logistic regression on the model's mean embedding"
+    preview = score_preview(held_out.labels, start_logits, baseline_classes, method, len(training_rows))
     return WarmStart(has_new_head, preview)
 
 

@@ -21,6 +21,9 @@ _MAX_WORK = 600_000_000  # about three seconds of one core
 _WORK_PER_LEAF = 20_000
 _WORK_PER_HISTOGRAM = 1000
 
+_FOLDS = 5  # of which `estimate_signal` holds out one
+_MIN_SIGNAL_ROWS = 5 * _MIN_LEAF_ROWS  # with fewer, trees can hardly split
+
 
 class Threshold(NamedTuple):
     """A `value` with which trees compare the feature at the index `feature`."""
@@ -83,6 +86,27 @@ class BoostedTrees:
         if rounds < FULL_ROUNDS:
             return f"gradient boosting ({rounds} of its usual {FULL_ROUNDS} rounds)"
         return "gradient boosting"
+
+    def estimate_signal(self, features: Features, labels: NDArray[Any]) -> float:
+        """Return about 0 if the rows that the trees were fitted on are all noise, and up to 1 if they reward training.
+
+        The trees are fitted again without a fifth of the rows. The result is the share of the rounds that improved
+        that fifth's loss, or the share of that loss which they removed, whichever is larger. It is 1 for too few rows.
+        """
+        from sklearn.base import clone
+        from threadpoolctl import threadpool_limits
+
+        if labels.dtype.kind != "f":  # scikit-learn holds out a part of every class
+            is_frequent = np.bincount(labels)[labels] >= _FOLDS
+            features, labels = features[is_frequent], labels[is_frequent]
+        if len(labels) < _MIN_SIGNAL_ROWS or len(np.unique(labels)) < 2:
+            return 1.0
+        stopping = clone(self.estimator).set_params(early_stopping=True, validation_fraction=1 / _FOLDS, tol=0)
+        with threadpool_limits(1):
+            losses = -stopping.fit(self.columns.read(features), labels).validation_score_
+        useful_rounds = losses.argmin() / stopping.max_iter
+        removed_loss = 1 - losses.min() / (losses[0] or 1.0)
+        return float(max(useful_rounds, removed_loss))
 
     def importances(self) -> tuple[NDArray[np.float64], dict[Threshold, float]]:
         """Return the share of the trees' gain that is due to each feature's column, and to each threshold."""

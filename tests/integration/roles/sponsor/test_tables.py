@@ -43,9 +43,21 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated))
     assert outcome["overall"]["score"]["value"] == pytest.approx((test.label - predicted).abs().mean(), rel=1e-3)
     assert 3000 < exported.metrics["after"]["rmse"] < 9000
-    assert any("R squared on 30 validation samples" in each.message for each in seen)
+    assert any("root mean squared error on 30 validation samples" in each.message for each in seen)
+    assert "baseline: root mean squared error" in exported.message
     card = (tmp_path / "out" / "README.md").read_text()
     assert "root mean squared error" in card and "absolute error" in card
+
+
+@pytest.mark.slow
+def test_a_noisy_table_is_not_memorized(tmp_path):
+    random = np.random.default_rng(0)
+    table = pd.DataFrame(random.normal(size=(3000, 8))).add_prefix("x")
+    labels = np.where(table.x0 + random.logistic(size=3000) > 0, "pass", "fail")
+    labels[0] = "absent"  # a class of which no part can be held out
+    train(tmp_path, data=table.assign(label=labels)[:400])
+    free = HistGradientBoostingClassifier().fit(table[:400], labels[:400]).score(table[400:], labels[400:])
+    assert np.mean(labels[400:] == classify(tmp_path / "out", table[400:])) >= free + 0.02
 
 
 def test_held_out_rows_do_not_change_the_initial_model(ipfs):
@@ -62,7 +74,7 @@ def test_held_out_rows_do_not_change_the_initial_model(ipfs):
     second = draft(values)
     torch.testing.assert_close(first.module.state_dict(), second.module.state_dict(), rtol=0, atol=0)
     assert first.recipe == second.recipe
-    assert first.preview.baseline > 0 > second.preview.baseline
+    assert first.preview.baseline < 20 and second.preview.baseline > 900
 
 
 def test_images_are_previewed_with_a_logistic_regression(ipfs):

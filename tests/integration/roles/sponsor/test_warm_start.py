@@ -53,8 +53,8 @@ def test_the_untrained_job_has_the_score_that_its_plan_shows(ipfs, tmp_path, kin
     assert planned.preview.baseline > 0.9
 
     shown = str(summary.show_unpriced(planned, lambda _: None, ""))
-    assert f"{planned.preview.baseline:.3f} for scikit-learn's logistic regression" in shown
-    assert "up to 4 trainers can help" in shown and "--local is faster than this job" in shown
+    assert f"{planned.preview.baseline:.1%} for scikit-learn's logistic regression" in shown
+    assert "up to 4 trainers can" in shown and "--local is faster than this job" in shown
     slow = str(summary.show_unpriced(planned._replace(samples_per_s=0.1), lambda _: None, ""))
     assert "--local is faster" not in slow and "a pause can wait" in slow
 

@@ -20,6 +20,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import DEFAULT_TRAINERS
+from hydra_node.models.preview import Preview
 from hydra_node.roles.sponsor.jobs import export, summary
 from hydra_node.roles.sponsor.jobs.evaluate import validation, wording
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs, check_out, open_store, resolve_inputs, temporary_store
@@ -70,7 +71,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
                 summary.show_local(planned._replace(spec=spec), report)
                 checkpoint = await train_alone(ipfs, spec, folder, threads, report)
                 trained = TrainedModel(None, spec, checkpoint, is_own=True)
-                exported = await _measure_and_export(ipfs, trained, inputs, out, report)
+                exported = await _measure_and_export(ipfs, trained, inputs, out, report, preview=planned.preview)
             filesystem.discard(folder)
         return exported
 
@@ -123,7 +124,7 @@ def _flush(out: Path) -> None:
 
 
 async def _measure_and_export(
-    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
+    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener, *, preview: Preview | None
 ) -> ModelExported:
     """Measure first, so that the card has the results. If that fails, a repeated run resumes after the last step."""
     from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
@@ -142,6 +143,8 @@ async def _measure_and_export(
     await export.write_model(ipfs, trained, out, outcome, metrics)
     await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
     lines = [f"{out}: the model of this run, {trained.checkpoint}", *validation.describe_stages(metrics)]
+    if preview:
+        lines.append(preview.compare(metrics["after"]))
     exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(out), metrics)
     report(exported)
     return exported

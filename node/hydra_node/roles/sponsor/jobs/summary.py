@@ -21,7 +21,7 @@ from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, e
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
 from hydra_node.roles.sponsor.campaigns.reference import warn_of_pixel_scale
 from hydra_node.roles.sponsor.jobs.assurance import PLAN_WORDING, Assurance
-from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, Links
+from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE, Links
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
@@ -152,7 +152,7 @@ def _describe_swarm(
         "exchange": f"{exchange}, {spec.codec} vectors of {decimal(vector_format(spec).width)}",
         "time": f"about {duration}, with {pluralize(spec.min_trainers, 'trainer')} as fast as one "
         f"core here ({plan.samples_per_s:,.1f} samples/s)",
-        "seats": _describe_seats(plan, seated_needs),
+        "seats": _describe_seats(plan, needs, seated_needs),
         "or": alternative,
         "local": _compare_with_local(plan, needs, seated_needs),
         "traffic": f"{decimal(needs.download_bytes)} to download, then {decimal(needs.upload_bytes)} sent per trainer",
@@ -190,11 +190,15 @@ def _describe_duration(plan: JobPlan, needs: ResourceEstimate) -> str:
     return f"{_duration(plan, needs)} at {plan.spec.min_link_speed * 8 / 1e6:g} Mbit/s"
 
 
-def _describe_seats(plan: JobPlan, seated_needs: ResourceEstimate) -> str:
+def _describe_seats(plan: JobPlan, needs: ResourceEstimate, seated_needs: ResourceEstimate) -> str:
     spec = plan.spec
-    text = f"up to {pluralize(spec.seats, 'trainer')} can help"
-    if spec.seats > spec.min_trainers:
-        text += f", and would take about {_duration(plan, seated_needs)}"
+    most = f"up to {pluralize(spec.seats, 'trainer')}"
+    if spec.seats <= spec.min_trainers:
+        text = f"{most} can help"
+    elif _duration(plan, needs) > SEAT_TOLERANCE * _duration(plan, seated_needs):
+        text = f"{most} can help, and would take about {_duration(plan, seated_needs)}"
+    else:
+        text = f"{most} can take part, but more than {spec.min_trainers} would save little or no time"
     return f"{text}; any others wait or take another job"
 
 

@@ -20,7 +20,7 @@ from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
-from hydra_node.system.terminal import pluralize
+from hydra_node.system.terminal import format_number, pluralize
 
 MAX_EVALUATED = 10_000
 
@@ -60,7 +60,7 @@ def describe_metrics(measured: dict[str, float]) -> str:
     if "accuracy" in measured:
         text += f", accuracy {measured['accuracy']:.2%}"
     if "rmse" in measured:
-        text += f", root mean squared error {measured['rmse']:.6g}"
+        text += f", root mean squared error {format_number(measured['rmse'])}"
     return f"{text} on {pluralize(int(measured['samples']), 'sample')}"
 
 
