@@ -27,7 +27,8 @@ class Defaults:
 
     `lr` applies at `batch` and grows with the square root of the batch size. `short_job_lr` is a lower limit, which
     applies up to MIN_STEPS and then falls with the square root of the number of steps. `sample_grad_norm` is the
-    typical L2 norm of one sample's gradient, where that is known. Local steps may raise the rate to `max_local_lr`.
+    typical L2 norm of one sample's gradient, where that is known. If there is a `max_lr`, a large batch or local
+    steps raise the rate up to that.
     """
 
     epochs: float
@@ -36,7 +37,7 @@ class Defaults:
     max_validation: int
     short_job_lr: float = 0.0
     sample_grad_norm: float = math.inf
-    max_local_lr: float = 0.0
+    max_lr: float = 0.0
 
 
 FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
@@ -49,17 +50,22 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
     if task is Task.SEQ2SEQ:
         return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
-        # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
-        highest_lr = min(3e-3, 1.15 / width)
-        # A fitted output layer leaves less to catch up on, and more to lose.
-        short_job_lr = highest_lr / 2 if task is Task.TEXT_CLASSIFICATION else highest_lr
-        return Defaults(5, 32, 5e-4, 1000, short_job_lr=short_job_lr, max_local_lr=highest_lr)
+        return _text_adapter_defaults(task, width)
     if options.head_only or options.lora:
         return Defaults(3, 32, 2e-3 if options.head_only else 5e-4, 1000)
     if task is Task.IMAGE_CLASSIFICATION:
         return Defaults(3, 32, 3e-5, 1000)
     # Narrow text encoders need much higher rates than BERT-base's 5e-5.
     return Defaults(3, 32, min(2e-4, 5e-5 * (768 / width) ** 2), 1000)
+
+
+def _text_adapter_defaults(task: Task, width: int) -> Defaults:
+    # Adapters start at zero, and at their usual rate they lag far behind full fine-tuning after a few dozen steps.
+    highest_lr = min(3e-3, 1.15 / width)
+    if task is Task.TEXT_CLASSIFICATION:
+        # A fitted output layer leaves a short job less to catch up on, and more to lose.
+        return Defaults(5, 32, max(5e-4, highest_lr / 3), 1000, short_job_lr=highest_lr / 2, max_lr=highest_lr)
+    return Defaults(5, 32, 5e-4, 1000, short_job_lr=highest_lr, max_lr=highest_lr)
 
 
 def pretraining_defaults(width: int) -> Defaults:
@@ -138,6 +144,8 @@ def schedule(
             batch *= 2
     steps = options.steps or math.ceil(total / batch)
     lr_for_batch = defaults.lr * math.sqrt(min(batch, MAX_DEFAULT_BATCH) / defaults.batch)
+    if defaults.max_lr:
+        lr_for_batch = min(lr_for_batch, max(defaults.lr, defaults.max_lr))
     lr_for_steps = defaults.short_job_lr * math.sqrt(min(1, MIN_STEPS / steps))
     lr = options.lr or float(f"{max(lr_for_batch, lr_for_steps):.1e}")
     warmup = _warmup_steps(steps)

@@ -122,7 +122,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         lengths=lengths,
         targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
         files=files,
-        max_lr=0.0 if options.lr else defaults.max_local_lr,
+        max_lr=0.0 if options.lr else defaults.max_lr,
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted

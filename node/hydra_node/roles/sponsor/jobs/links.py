@@ -159,7 +159,8 @@ def with_local_steps(spec: Spec, count: int, max_lr: float = 0.0) -> Spec:
         # batch. At the same rate, the mean of their updates would be that much shorter than a synchronous one.
         compensated = min(max_lr, spec.optimizer.lr * math.sqrt(spec.seats))
         fields["optimizer"]["lr"] = max(spec.optimizer.lr, float(f"{compensated:.1e}"))
-        if compensated >= 2 * spec.optimizer.lr:
+        is_large_swarm_at_limit = compensated == max_lr > 0 and spec.seats > MIN_SEATS
+        if compensated >= 2 * spec.optimizer.lr or is_large_swarm_at_limit:
             # At such a rate, the weights whose gradients are mostly noise would wander off after every restart.
             fields["optimizer"]["eps"] = float(f"{DAMPING / math.sqrt(spec.parameters):.1e}")
     changes = {"steps": steps, "global_batch": spec.global_batch * count}
