@@ -12,11 +12,11 @@ import requests
 from hydra_node import CampaignRequest, Client, Config, HydraError, run_dashboard
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.daemon import background
 from hydra_node.dashboard.reviews import KEY_HEADER
 from hydra_node.events import DashboardStarted, Event
 from hydra_node.p2p.host import Host
 from hydra_node.roles.contributor.submit import Submitter
+from hydra_node.session.node import WalletNode
 from tests.support.reviews import HATEFUL, save_moderator, write_rows
 from tests.support.submissions import prepare
 from tests.support.validator.validators import World, quiet, running_world
@@ -88,7 +88,7 @@ async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.
             moderation=moderator,
         )
 
-    monkeypatch.setattr(background, "hand_over", lambda *_: None)  # a background node would moderate the texts first
+    monkeypatch.setattr(WalletNode, "hand_over", lambda *_: None)  # a background node would moderate the texts first
     world.fund("sponsor", "contributor", "validator")
     moderator = save_moderator(world.folder / "moderator")
     reference = write_texts(world.folder / "reference.jsonl", REFERENCE_ITEMS)
