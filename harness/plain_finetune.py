@@ -18,7 +18,6 @@ from harness.job_data import JobData
 from hydra_node.compute.spec import AdamWSpec
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.models.draft import LABEL_SMOOTHING
 from hydra_node.models.huggingface import token_rows
 from hydra_node.models.recipe import Task
 
@@ -68,7 +67,7 @@ class PlainModel:
             batches = list(self._micro_batches(rows))
             total, mean = sum(targets for _, targets in batches), 0.0
             for batch, targets in batches:
-                loss = self._training_loss(batch) * targets / total
+                loss = self.model(**batch).loss * targets / total
                 loss.backward()
                 mean += loss.item()
             torch.nn.utils.clip_grad_norm_(parameters, self.data.spec.max_grad_norm)
@@ -100,12 +99,6 @@ class PlainModel:
                 _merge_token_rows(self.model)
             self.model = self.model.merge_and_unload()
         return torch.cat([each.detach().flatten() for _, each in sorted(self.model.named_parameters())])
-
-    def _training_loss(self, batch: Example) -> Any:
-        output = self.model(**batch)
-        if self.task is Task.TEXT_CLASSIFICATION:
-            return torch.nn.functional.cross_entropy(output.logits, batch["labels"], label_smoothing=LABEL_SMOOTHING)
-        return output.loss
 
     @torch.no_grad()
     def _standardize_output(self) -> None:

@@ -29,8 +29,6 @@ from hydra_node.models.recipe import Recipe, TransformersRecipe
 
 IGNORE_INDEX = -100
 """The label of a token that does not count toward the loss."""
-LABEL_SMOOTHING = 0.1
-"""For classes of texts and table rows. It keeps learned samples in the gradient (Müller et al., arXiv 1906.02629)."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -10,11 +10,12 @@ from numpy.typing import NDArray
 from torch import Tensor, nn
 from torch.nn import functional
 
-from hydra_node.models.draft import LABEL_SMOOTHING, classification_loss
+from hydra_node.models.draft import classification_loss
 from hydra_node.models.recipe import TableLayout
 from hydra_node.models.tables.encoding import TOTAL_VARIANCE, TableEncoding, fit_encoding
 from hydra_node.models.tables.trees import BoostedTrees, Features, TreeColumns, fit_trees
 
+LABEL_SMOOTHING = 0.1  # as in RealMLP (Holzmüller et al. 2024, "Better by default")
 _MIN_WIDTH = 64
 _MAX_WIDTH = 256
 _NOISE_DEVIATION = 0.1

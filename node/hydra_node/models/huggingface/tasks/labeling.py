@@ -10,7 +10,7 @@ from torch.nn import functional
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row, with_role
-from hydra_node.models.draft import IGNORE_INDEX, LABEL_SMOOTHING, classification_loss, token_loss
+from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.base import Batch, required
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
@@ -58,11 +58,7 @@ class TextClassification(TextPreprocessor):
 
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
-        logits = TextClassification.logits(model, batch)
-        scores = classification_loss(logits, batch["label"])
-        smoothed = functional.cross_entropy(logits, batch["label"], reduction="none", label_smoothing=LABEL_SMOOTHING)
-        # Only the gradient is smoothed. The value stays the plain cross-entropy, because validation reports it too.
-        return scores | {"loss": scores["loss"].detach() + (smoothed - smoothed.detach())}
+        return classification_loss(TextClassification.logits(model, batch), batch["label"])
 
 
 class MultiLabel(TextClassification):
