@@ -8,11 +8,12 @@ from hydra_node.client.escrow import Escrowed
 from hydra_node.client.submissions import Submission
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import InMemoryData, to_frame
+from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.participant.campaign_status import CampaignStatus, campaign_status
-from hydra_node.roles.sponsor.campaigns import follow, inviting, names
+from hydra_node.roles.sponsor.campaigns import follow, inviting
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review
 from hydra_node.system.spelling import api_class
 
@@ -46,7 +47,8 @@ class Campaign(Escrowed[Dataset]):
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
         """
-        names.check_source("data", data)
+        if isinstance(data, str) and not data:  # as a path, it would mean everything in the working directory
+            raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
         number = workflow.submit(

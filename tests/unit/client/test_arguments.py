@@ -28,7 +28,6 @@ campaign: Any = partial(CampaignRequest, reference="a.csv", reward=1)
         (lambda _: campaign(reference=None), "expected str or Path"),
         (lambda _: job(training={"steps": 5}), "`training` is of type dict; expected TrainingOptions"),
         (lambda _: job(columns=ReadOptions(label=3)), "`label` is of type int"),
-        (lambda _: job(data=""), "is empty"),
         (lambda client: Campaign(client.session, 1).submit(""), "is empty"),
         (lambda _: Client("playground"), "expected Config"),
         (lambda client: client.job("1"), "number is of type str"),

@@ -39,8 +39,6 @@ def check_source(option: str, source: object) -> None:
             expected="str or Path, a DataFrame, a datasets.Dataset, or a Campaign or Dataset handle",
             remedy="put the rows in a DataFrame; arrays and torch datasets need your own module as a job's model",
         )
-    if isinstance(source, str) and not source:  # as a path, it would mean everything in the working directory
-        raise InvalidOptionError(f"{option} is empty", expected="the name of a file, a folder or a dataset")
 
 
 def as_list(data: object) -> list[Any]:
