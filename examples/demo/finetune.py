@@ -29,7 +29,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
-from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_metrics
+from hydra_node.roles.sponsor.jobs.validation.wording import describe_metrics
 
 DEFAULT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
 TRAINING_SECONDS = 30
@@ -130,8 +130,7 @@ async def run(folder: Path, model: str, data: str, given: Sequence[str], screen:
         # Planning occupies one core, so another is free for this slow import.
         await asyncio.gather(cluster.open_job(*options), asyncio.to_thread(importlib.import_module, "peft"))
         outcome = await cluster.finish()
-        screen.stage("evaluating and exporting the model")
-        await cluster.command("job", "evaluate", str(outcome.job), "--validation")
+        screen.stage("exporting the model")
         read = partial(_compare, folder, is_bundled=not data)
         outputs = await finetune_job.export_and_read(cluster, outcome, read)
     return {

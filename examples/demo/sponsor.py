@@ -48,7 +48,6 @@ def main(
     # "campaign:N" is the accepted rows together with the bank's own.
     job = client.create_job(job_request(f"campaign:{campaign.number}", seed), wait=True)
     (after,) = client.evaluate(job, test=test, group_by=GROUP_BY)
-    job.measure()  # on the validation split, for the model card
     job.export(folder / "model")
     program.print_event("after", results=summarize(after))
 

@@ -77,6 +77,8 @@ if TYPE_CHECKING:
     from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome as Outcome
     from hydra_node.roles.sponsor.jobs.request import JobRequest as JobRequest
     from hydra_node.roles.sponsor.jobs.request import PaymentOptions as PaymentOptions
+    from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint as CurvePoint
+    from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve as ValidationCurve
     from hydra_node.session.config import Config as Config
     from hydra_node.session.limits import Limits as Limits
     from hydra_node.session.operation import Operation as Operation

@@ -284,9 +284,13 @@ class CampaignCreated(Event, frozen=True):
 
 
 class Progress(Event, frozen=True):
-    """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce."""
+    """A job's phase or its number of certified `steps` has changed. The chain counts one step for each all-reduce.
+
+    `loss` is the mean training loss of the latest steps, if it is known.
+    """
 
     steps: int
+    loss: float | None = None
 
 
 class JobSettled(Event, frozen=True):
@@ -308,11 +312,24 @@ class ModelPinned(Event, frozen=True):
 
 
 class ModelExported(Event, frozen=True, tag="model"):
-    """A model was written to `file`. `metrics` repeats those of an earlier `ModelMeasured`, or is empty."""
+    """The model after `step` optimizer steps was written to `file`.
+
+    `metrics` is as in `ModelMeasured`, or empty. Until the job `is_final`, an audit may still find a false step.
+    """
 
     cid: str
     file: str
     metrics: dict[str, dict[str, float]]
+    step: int
+    is_final: bool
+
+
+class Validated(Event, frozen=True):
+    """The checkpoint after `step` optimizer steps has these validation `metrics`. If it `is_best`, then so far."""
+
+    step: int
+    metrics: dict[str, float]
+    is_best: bool
 
 
 class ModelMeasured(Event, frozen=True):

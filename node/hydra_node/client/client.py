@@ -235,14 +235,15 @@ class Client:
     def create_job(self, request: JobRequest, *, wait: bool = False, out: str | Path | None = None) -> Job:
         """Plan a job, publish its model and data, and escrow its reward. An equal request returns the same job.
 
-        This returns once validators hold the inputs, so that you may go offline. A background node then fetches the
-        model and the refund, and exits. It raises like `plan_job`. An interruption cannot take back a signed
+        This returns once validators hold the inputs, so that you may go offline. A background node then measures the
+        checkpoints, fetches the model and the refund, and exits.
+        It raises like `plan_job`. An interruption cannot take back a signed
         transaction, so funds may be in escrow after it: an equal request then finds the job.
 
         Args:
             request: What to train.
             wait: Whether to follow the job to its end in this process instead.
-            out: Where to save the model, as `Job.export` does, as soon as the job has ended. It implies `wait`.
+            out: Where to save the model, as `Job.export` does, as soon as training has ended. It implies `wait`.
         """
         from hydra_node.client.jobs import Job
         from hydra_node.roles.sponsor.jobs.create import create_job

@@ -10,8 +10,7 @@ from hydra_node.events import Listener, ModelExported
 from hydra_node.roles.participant.account import leave_job
 from hydra_node.roles.participant.job_status import JobStatus, job_status
 from hydra_node.roles.sponsor.jobs import evaluation
-from hydra_node.roles.sponsor.jobs.evaluate import records
-from hydra_node.roles.sponsor.jobs.follow import resume
+from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
 from hydra_node.system import extras
 from hydra_node.system.spelling import api_class
 
@@ -28,41 +27,46 @@ class Job(Escrowed["Job"]):
         return job_status(self._session, self.number)
 
     @extras.explained()
-    def export(self, out: str | Path) -> ModelExported:
-        """Save the trained model, with a model card that shows how to load it.
+    def export(self, out: str | Path, *, step: int | None = None) -> ModelExported:
+        """Save the best checkpoint by validation, with a model card that shows how to load it.
 
-        The card includes the latest results of `measure` and `Client.evaluate`, but an export never waits for them.
-        The wallet's node then keeps the model. Validators keep it for 30 days.
+        This works as soon as a checkpoint is kept, and the card says if the job is not final yet. Only the machine
+        that has created the job keeps checkpoints. Any other gets the last one, which validators keep for 30 days.
 
         Args:
             out: A folder to create, or a .safetensors file for the weights alone.
+            step: The optimizer steps of another kept checkpoint. See `curve`.
 
         Raises:
-            NoModelError: The job has no audited model, or none yet.
+            NoModelError: The job has no checkpoint, or none yet.
         """
         from hydra_node.roles.sponsor.jobs.export import export_model
 
-        return export_model(self._session, self.number, Path(out))
+        return export_model(self._session, self.number, Path(out), step)
 
-    def measure(self) -> records.Metrics:
-        """Run the model on the job's validation split, on this machine. The dashboard and later cards show the result.
+    def curve(self) -> ValidationCurve:
+        """Return the validation results that this machine has so far, beside the baseline. This computes nothing."""
+        from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+
+        return RunFolder.of_job(self._session.config.home, self._session.reader, self.number).curve()
+
+    def measure(self) -> Metrics:
+        """Measure what the `curve` lacks, also for somebody else's job. The dashboard and later cards show the result.
 
         Returns:
-            The "loss", the "samples" and any "accuracy", "before" and "after" training.
+            The "step", "loss", "samples" and any "accuracy", "before" training and "after" the steps of an export.
 
         Raises:
-            NoModelError: The job has no audited model, or none yet.
+            NoModelError: The job has no checkpoint, or none yet.
             InvalidOptionError: The job held out no samples.
         """
-        from hydra_node.roles.sponsor.jobs.evaluate.validation import measure_job
-
-        return measure_job(self._session, self.number)
+        return evaluation.measure_job(self._session, self.number)
 
     def load_into(self, model: nn.Module) -> None:
         """Copy the trained parameters into a module like the one in the request. Its frozen ones stay as they are.
 
         Raises:
-            NoModelError: The job has no audited model, or none yet.
+            NoModelError: The job has no checkpoint, or none yet.
             UnsupportedModelError: The module lacks one of the job's parameters. Nothing has been copied.
         """
         from hydra_node.roles.sponsor.jobs.export import load_into
@@ -89,7 +93,8 @@ class Job(Escrowed["Job"]):
         leave_job(self._session, self.number)
 
     async def _follow(self, report: Listener) -> Job:
-        checkpoint = await resume(self._session, report, self.number)
-        if checkpoint and not records.load_outcome(self._session.config.home, str(checkpoint)):
-            await evaluation.evaluate_as_requested(self._session, self.number, report)
+        from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
+        from hydra_node.roles.sponsor.jobs.follow import resume
+
+        await resume(self._session, report, self.number, ModelDelivery(self._session))
         return self

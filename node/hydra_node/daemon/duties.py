@@ -120,12 +120,13 @@ class Duties:
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
         self._list = DutyList(host.directory, client, account)
         self._sweep_at = 0.0
+        self._tasks = TaskOwner()
+        self._tracked: set[int] = set()
         self.idle = False
         self.delayed_at = 0.0
 
     async def run(self, on_idle: Callable[[], None] = lambda: None) -> None:
         """Poll the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
-        tasks = TaskOwner()
         running: dict[Duty, asyncio.Task[None]] = {}
         try:
             while True:
@@ -133,11 +134,11 @@ class Duties:
                 running = {duty: task for duty, task in running.items() if not task.done()}
                 for duty in await self._poll():
                     if duty not in running:
-                        running[duty] = tasks.start(self._attempt(duty))
+                        running[duty] = self._tasks.start(self._attempt(duty))
                 if is_finished(self, self._client, self._config.rpc):
                     on_idle()
         finally:
-            await tasks.close()
+            await self._tasks.close()
 
     async def _poll(self) -> list[Duty]:
         """Return the duties that are due, and that are not left to another process."""
@@ -201,16 +202,34 @@ class Duties:
     async def _serve(self, duty: Duty) -> None:
         """Act on a running job. Serving its content takes no action, since that is pinned."""
         client = self._client
+        job = lifecycle.job_state(client.history, duty.job)
+        is_training = job.kind == Kind.TRAINING and job.started_at
+        if duty.role is Involvement.SPONSOR and is_training and duty.job not in self._tracked:
+            self._tracked.add(duty.job)
+            self._tasks.start(self._track(duty.job))
         if client.sender is None:
             return
         if duty.role is Involvement.CONTRIBUTOR:
             await asyncio.to_thread(reveal_due, self._host, client, duty.job)
         elif duty.role is Involvement.TRAINER:
             await self._claim(duty.job)
-        job = lifecycle.job_state(client.history, duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
         if await asyncio.to_thread(chain_time, client.rpc) > (job.expiry if job.started_at else job.form_by):
             await asyncio.to_thread(lifecycle.advance, client, duty.job)
+
+    async def _track(self, job: int) -> None:
+        """Keep and measure a sponsored job's checkpoints until it ends."""
+        from hydra_node.roles.sponsor.jobs.validation.tracking import CurveTracker  # imports the kernels
+
+        try:
+            tracker = await asyncio.to_thread(CurveTracker.of, self._client, self._host, self._config.home, job)
+        except (HydraError, OSError) as error:
+            log.warning("job %d: cannot keep its checkpoints yet: %s", job, error)
+            await asyncio.sleep(SWEEP_SECONDS)
+            self._tracked.remove(job)  # so that the next poll tries again
+            return
+        if tracker:
+            await tracker.run(lambda event: log.warning("%s", event))
 
     async def _conclude(self, duty: Duty) -> None:
         client = self._client

@@ -11,6 +11,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs.evaluate import records, wording
+from hydra_node.roles.sponsor.jobs.validation.curve import Metrics
 from hydra_node.system import extras, filesystem
 from hydra_node.system.allocator import release_freed_memory
 
@@ -72,8 +73,14 @@ class Exporter:
             with extras.explained():
                 trained = await asyncio.to_thread(self._export, job)
                 size = (self._folder / f"hydra-job-{job}.zip").stat().st_size
-                self._status = {"state": _State.READY, "size": size, "warnings": trained.warnings}
-                metrics = await asyncio.to_thread(self._measure, trained)
+                self._status = {
+                    "state": _State.READY,
+                    "size": size,
+                    "step": trained.step,
+                    "is_final": trained.is_final,
+                    "warnings": trained.warnings,
+                }
+                metrics = await asyncio.to_thread(self._measure, job, trained)
                 self._status = self._status | {"metrics": metrics}
         except (HydraError, OSError) as error:
             self._fail(str(error)[:500])
@@ -93,13 +100,12 @@ class Exporter:
             trained_model,
         )
 
-        trained = asyncio.run(trained_model.find_model(self._client, self._ipfs, job))
+        trained = asyncio.run(trained_model.find_model(self._client, self._ipfs, self._home, job))
         filesystem.discard(self._folder)
         files = self._folder / f"hydra-job-{job}"
         self._folder.mkdir(parents=True)
         outcome = records.load_outcome(self._home, str(trained.checkpoint))
-        metrics = records.load_metrics(self._home, str(trained.checkpoint))
-        export.write_folder(self._ipfs, trained, files, wording.for_card(outcome), metrics)
+        export.write_folder(self._ipfs, trained, files, wording.for_card(outcome))
         with zipfile.ZipFile(files.with_suffix(".zip"), "w") as archive:
             for path in sorted(files.rglob("*")):
                 archive.write(path, path.relative_to(self._folder))
@@ -107,12 +113,9 @@ class Exporter:
         release_freed_memory()
         return trained
 
-    def _measure(self, trained: "TrainedModel") -> records.Metrics:
-        from hydra_node.roles.sponsor.jobs.evaluate import validation
+    def _measure(self, job: int, trained: "TrainedModel") -> Metrics:
+        from hydra_node.roles.sponsor.jobs.trained_model import find_model
 
-        metrics = records.load_metrics(self._home, str(trained.checkpoint))
-        if not metrics:
-            metrics = validation.measure(self._ipfs, trained)
-            records.save_metrics(self._home, str(trained.checkpoint), metrics)
-            release_freed_memory()
-        return metrics
+        if not trained.metrics:
+            trained = asyncio.run(find_model(self._client, self._ipfs, self._home, job, trained.step, measure=True))
+        return trained.metrics

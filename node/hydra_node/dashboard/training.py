@@ -27,6 +27,7 @@ from hydra_node.protocol.jobs.registration import enrollment
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Outcome
+from hydra_node.roles.sponsor.jobs.validation.curve import Criterion, ValidationCurve
 from hydra_node.web.cache import Loaded
 
 MAX_TRAINERS = 200
@@ -49,9 +50,10 @@ def row(view: ChainView, number: int) -> dict[str, Any]:
     if not loaded.value and not loaded.error:
         unsettled = []  # until the result has arrived, it is unknown which segments are needed
     sampled = sample_segments(view, unsettled, ROW_SEGMENTS)
-    curves = _curves(view, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
+    curve = view.curve_of(number)
+    curves = _curves(curve, final, sampled, view.projection.trainings[number].steps, _inner_steps(spec))
     thinned = {name: _thinned(points) for name, points in curves.items()}
-    return _headline(view, number, spec, head) | {"curves": thinned, "validation_samples": _validated(view, final)}
+    return _headline(view, number, spec, head) | {"curves": thinned, "validation": _validation(curve)}
 
 
 def details(view: ChainView, number: int) -> dict[str, Any]:
@@ -67,9 +69,11 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
         audited = _document(view, number, proposed).value or final
     head = head_of(view.history, number)
     sampled = sample_segments(view, head.certifications, PAGE_SEGMENTS)
+    curve = view.curve_of(number)
+    best_outcome = view.outcome_of(curve.best.checkpoint) if curve.best else None
     return {
         **_headline(view, number, spec, head),
-        "curves": _curves(view, final, sampled, terms.steps, inner_steps),
+        "curves": _curves(curve, final, sampled, terms.steps, inner_steps),
         "timeline": timeline(view, number, sampled, inner_steps),
         "segments": {"read": len(sampled), "certified": len(head.certifications)},
         "audits": {
@@ -80,8 +84,8 @@ def details(view: ChainView, number: int) -> dict[str, Any]:
             "trainers": _trainers(view, number, head, audited),
         },
         "model": final.model[:128],
-        "validation_samples": _validated(view, final),
-        "outcome": describe_outcome(view.outcome_of(final.model)),
+        "validation": _validation(curve),
+        "outcome": describe_outcome(best_outcome or view.outcome_of(final.model)),
         "configuration": {
             "rate_wei": str(terms.rate_per_sample),
             "stake_wei": str(terms.stake),
@@ -162,22 +166,37 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
 
 
 def _curves(
-    view: ChainView, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
+    curve: ValidationCurve, final: SettlementDocument, sampled: list[SegmentSummary], steps: int, inner_steps: int
 ) -> dict[str, list[tuple[int, float]]]:
-    """Return the training loss and the held-out metrics of a measured model, as pairs of a step and a value."""
+    """Return the training loss and the held-out metrics, as pairs of a step and a value."""
     later = [each for segment in sampled for each in segment.metrics if each.step >= final.steps]
     curves = {"loss": [(point.step * inner_steps, point.value / SCALE) for point in extend(final.losses, later, steps)]}
-    measured = view.evaluation_of(final.model)
-    step_of = {"before": 0, "after": final.steps * inner_steps}
-    for name in ("loss", "accuracy"):
-        points = [(step_of[stage], values.get(name, math.nan)) for stage, values in measured.items()]
-        curves[f"validation_{name}"] = [(step, value) for step, value in points if math.isfinite(value)]
+    measured = {point.step: curve.metrics_at(point) for point in curve.points}
+    for name in ("loss", "accuracy", "rmse"):
+        curves[f"validation_{name}"] = [(step, each[name]) for step, each in measured.items() if name in each]
     return curves
 
 
-def _validated(view: ChainView, final: SettlementDocument) -> int:
-    """Return on how many samples the held-out metrics were measured."""
-    return int(view.evaluation_of(final.model).get("after", {}).get("samples", 0))
+def _validation(curve: ValidationCurve) -> dict[str, Any] | None:
+    """Return the figure by which a job is judged, at its best checkpoint, and the baseline in the same metric."""
+    best = curve.best
+    if best is None or best.loss is None:
+        return None
+    measured = curve.metrics_at(best)
+    metric = "loss"
+    if "rmse" in measured:
+        metric = "rmse"
+    elif "accuracy" in measured and curve.criterion is not Criterion.LOSS:
+        metric = "accuracy"
+    baseline = curve.baseline if metric != "loss" else None
+    return {
+        "metric": metric,
+        "value": measured[metric],
+        "step": best.step,
+        "is_latest": curve.criterion is Criterion.LATEST,
+        "samples": curve.samples,
+        "baseline": baseline and {"value": baseline.baseline, "method": baseline.method},
+    }
 
 
 def _thinned(points: list[tuple[int, float]]) -> list[tuple[int, float]]:

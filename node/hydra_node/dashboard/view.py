@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +14,8 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve
+from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
 from hydra_node.web.cache import DocumentCache, Loaded
 
 _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of the overview
@@ -23,8 +25,8 @@ _CACHE_ENTRIES = 1024  # a spec, a result and a few segments for every job of th
 class ChainView:
     """The chain at the time `now`. `load` is a `DocumentCache.load`, and `wallets` names the local addresses.
 
-    `evaluation_of` returns the metrics of a model, by its CID, if it was measured on this machine.
-    `outcome_of` likewise returns its results on a test set.
+    `curve_of` returns what this machine has measured of a job, by its number. `outcome_of` returns a checkpoint's
+    results on a test set, by its CID.
     """
 
     chain_id: int
@@ -35,7 +37,7 @@ class ChainView:
     projection: Projection
     load: Callable[..., Loaded[Any]]
     wallets: Mapping[str, str]
-    evaluation_of: Callable[[str], records.Metrics]
+    curve_of: Callable[[int], ValidationCurve]
     outcome_of: Callable[[str], Outcome | None]
 
     def name(self, account: str) -> str:
@@ -52,6 +54,7 @@ class Watcher:
         self._home = home
         self._client = client
         self._wallets = wallets
+        self._folder_of = lru_cache(_CACHE_ENTRIES)(partial(RunFolder.of_job, home, client))  # it asks the chain
         # Unavailable documents of other jobs must not delay the job that is being viewed.
         self._listed = DocumentCache(ipfs, _CACHE_ENTRIES)
         self._viewed = DocumentCache(ipfs)
@@ -73,7 +76,7 @@ class Watcher:
             history=client.history,
             projection=projection_of(client.history),
             load=self._listed.load if overview else self._viewed.load,
-            evaluation_of=partial(records.load_metrics, self._home),
+            curve_of=lambda number: self._folder_of(number).curve(),
             outcome_of=partial(records.load_outcome, self._home),
             wallets=self._wallets(),
         )

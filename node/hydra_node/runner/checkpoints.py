@@ -1,20 +1,27 @@
 """The training states that a sponsor's machine keeps of a run, to export the best one and to verify in parallel.
 
-Nothing here is trusted. Whoever loads a state compares its digest with the certified one.
+A digest beside each state reveals damage to the disk. A verifier trusts neither, and compares with the certified one.
 """
 
+from __future__ import annotations
+
+import contextlib
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 import numpy as np
 
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.compute.engine.layout import ProgramLayout
-from hydra_node.compute.engine.state import TrainState
+from hydra_node.chain.deployment import chain_name
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.system import filesystem
+
+if TYPE_CHECKING:
+    from hydra_node.compute.engine.layout import ProgramLayout
+    from hydra_node.compute.engine.state import TrainState
+    from hydra_node.compute.optim.optimizers import Vector
 
 _FILE_NAME = re.compile(r"state-([0-9]{1,10})")
 
@@ -31,7 +38,8 @@ class KeptCheckpoints:
     @classmethod
     def of_job(cls, home: Path, client: ChainClient, job_id: int) -> Self:
         """Return the checkpoints of a paid job, which need not exist."""
-        return cls(home / "checkpoints" / f"{client.deployment.fingerprint}-job-{job_id}")
+        network = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
+        return cls(home / "checkpoints" / network / f"job-{job_id}")
 
     def steps(self) -> list[int]:
         """Return the steps whose states are kept, in ascending order."""
@@ -44,10 +52,36 @@ class KeptCheckpoints:
 
     def load(self, program: ProgramLayout, step: int, threads: int = 1) -> TrainState:
         """Read a state. Raises FileNotFoundError or InvalidStateError."""
+        from hydra_node.compute.engine.state import TrainState  # imports the kernels, which a listing does not need
+
         return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data, threads)
+
+    def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
+        """Return the trainable weights after `step` steps, which may be 0. Raises InvalidStateError if they are lost."""
+        from hydra_node.compute.engine.state import InvalidStateError
+
+        if step == 0:
+            return program.read_parameters()
+        with contextlib.suppress(FileNotFoundError, InvalidStateError):
+            state = self.load(program, step)
+            if state.digest() == self._digest_file(step).read_bytes():
+                return state.parameters
+        raise InvalidStateError(f"{self.path(step)} is missing or damaged", remedy="delete it, and try again")
 
     def add(self, state: TrainState) -> None:
         """Save a state atomically."""
         filesystem.private_directory(self.folder)
+        for unfinished in self.folder.glob(".state-*"):  # of a process that was killed while it saved
+            filesystem.discard(unfinished)
+        with atomic_write(self._digest_file(state.step)) as file:
+            file.write(state.digest())
         with atomic_write(self.path(state.step)) as file:
             file.writelines(state.buffers())
+
+    def delete(self, step: int) -> None:
+        """Delete a state, if it exists."""
+        filesystem.remove(self.path(step))
+        filesystem.remove(self._digest_file(step))
+
+    def _digest_file(self, step: int) -> Path:
+        return self.folder / f"digest-{step}"

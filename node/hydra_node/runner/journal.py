@@ -19,6 +19,7 @@ import logging
 import os
 import random
 import re
+import shutil
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
@@ -498,8 +499,11 @@ class PeerJournals:
         journal: Journal,
         use: Callable[[str, Journal], Coroutine[Any, Any, T]],
         is_wanted: Callable[[], bool],
+        own: tuple[int, Path] | None = None,
     ) -> T | None:
         """Copy the files that lead to the state after `step` steps from one peer after another, next to `journal`.
+
+        The step and the file of the caller's `own` earlier state save the download of what leads up to that.
 
         Returns:
             The first true result of `use` for a peer and its temporary copy; None if there is none while `is_wanted`.
@@ -516,7 +520,10 @@ class PeerJournals:
             base = _checkpoint_before(status, step)
             with filesystem.scratch_folder("download-", journal.folder.parent) as folder:
                 copy = Journal(folder)
-                if base:
+                if own and base < own[0] <= step:
+                    base, file = own
+                    await asyncio.to_thread(shutil.copyfile, file, folder / state_file(base))
+                elif base:
                     await self._copy(peer, state_file(base), max_state_bytes(self._spec), copy)
                 for each in range(base, step):
                     await self._copy(peer, step_file(each), step_limit(self._spec), copy)

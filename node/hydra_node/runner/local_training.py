@@ -1,10 +1,9 @@
 """Take all steps of a trusted job in this process, to the same bits as a swarm of one trainer."""
 
-import asyncio
 import math
 import statistics
-import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import CancelledError
 from datetime import timedelta
 from pathlib import Path
@@ -14,16 +13,13 @@ from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.contribution import contribution, local_batch
-from hydra_node.compute.engine.evaluate import checkpoint_buffers
-from hydra_node.compute.engine.model import Model
+from hydra_node.compute.engine.model import FlatModel, Model
 from hydra_node.compute.engine.state import STATE_VECTORS, InvalidStateError, TrainState
-from hydra_node.compute.exact.execution import cancellation_check
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Note, Progress
 from hydra_node.ipfs.disk import atomic_write
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.system import filesystem
 
@@ -32,6 +28,8 @@ CHECKPOINT_SECONDS = 60.0
 PROGRESS_SECONDS = 5.0
 DIVERGED_STEPS = 20  # in a row without a finite loss; fewer may be bad batches, whose gradients count as zero
 _TRAINER = "local"
+
+Observer = Callable[[FlatModel, TrainState], bool]
 
 
 def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
@@ -50,40 +48,24 @@ def take_step(model: Model, samples: SampleSource, state: TrainState) -> float:
     return computed.loss
 
 
-async def train_alone(ipfs: IpfsClient, spec: TrainingSpec, folder: Path, threads: int, report: Listener) -> Cid:
-    """Train a job to its end, and return the CID of its trained parameters. The program runs without a sandbox.
+def train_alone(
+    ipfs: IpfsClient, spec: TrainingSpec, folder: Path, threads: int, report: Listener, *, should_stop: Observer
+) -> TrainState:
+    """Train a job, and return its last state. The program runs without a sandbox. Call it with `run_stoppable`.
 
     Args:
-        ipfs: Holds the job's program and dataset, and receives the result.
+        ipfs: Holds the job's program and dataset.
         spec: The job.
         folder: Keeps a checkpoint from which another call resumes. It is saved every minute, and on cancellation.
         threads: CPU threads that compute.
         report: Receives the progress.
+        should_stop: Sees the first state and each later one, and says whether to end there. It may use the model.
 
     Raises:
         InsufficientMemoryError: The model does not fit on this machine.
         HydraError: Training has diverged.
     """
-    stopping = threading.Event()
-
-    def raise_if_stopping() -> None:
-        if stopping.is_set():
-            raise CancelledError
-
-    def work() -> Cid:
-        cancellation_check.set(raise_if_stopping)
-        return _train(ipfs, spec, folder / CHECKPOINT_FILE, threads, report)
-
-    working = asyncio.create_task(asyncio.to_thread(work))
-    try:
-        return await asyncio.shield(working)
-    except asyncio.CancelledError:
-        stopping.set()
-        await working  # which saves the checkpoint
-        raise
-
-
-def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, report: Listener) -> Cid:
+    file = folder / CHECKPOINT_FILE
     program = open_program(ipfs, spec)
     samples, _ = open_samples(ipfs, program).split(spec)
     model = profiler.build_model_within_memory(program, vectors=STATE_VECTORS + 1, threads=threads)
@@ -94,8 +76,10 @@ def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, repor
     first_step = last_finite_step = state.step
     started = saved_at = reported_at = time.monotonic()
     losses = []
-    while state.step < spec.steps:
+    while True:
         try:
+            if should_stop(model, state) or state.step == spec.steps:
+                return state
             losses.append(take_step(model, samples, state))
         except CancelledError:
             _save(file, state)
@@ -115,14 +99,13 @@ def _train(ipfs: IpfsClient, spec: TrainingSpec, file: Path, threads: int, repor
             report(_progress(spec, state.step, statistics.fmean(losses), step_seconds=(now - started) / taken))
             reported_at = now
             losses.clear()
-    return ipfs.add(checkpoint_buffers(program, state.parameters, state.step))
 
 
 def _progress(spec: TrainingSpec, done: int, loss: float, step_seconds: float) -> Progress:
     text = f"step {done * spec.inner_steps:,} of {spec.steps * spec.inner_steps:,}: loss {loss:.4f}"
     if 1 < done < spec.steps:  # the first step also loads the kernels
         text += f", about {timedelta(seconds=round((spec.steps - done) * step_seconds))} left"
-    return Progress(text, done)
+    return Progress(text, done, loss if math.isfinite(loss) else None)
 
 
 def _load(file: Path, model: Model) -> TrainState:

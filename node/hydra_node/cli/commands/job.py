@@ -140,17 +140,19 @@ def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
 def export(
     number: NumberArgument,
     out: Annotated[Path, typer.Option(help="Folder to create, or a .safetensors file for the weights alone.")],
+    step: Annotated[int | None, typer.Option(min=0, help="Take this step's checkpoint instead of the best.")] = None,
+    *,
     client: Client,
 ) -> None:
-    """Save a job's trained model with a model card.
+    """Save a job's best checkpoint with a model card, even while the job runs.
 
-    A fine-tuned model loads with transformers' from_pretrained; LoRA adapters are merged. Files come from the wallet's
-    node if it has them, and otherwise from peers. The node then keeps the model. Validators keep it for 30 days.
+    Only the machine that has created the job keeps checkpoints. Any other gets the last one once the job is settled;
+    validators keep it for 30 days.
     The card includes the results of an earlier `job evaluate`.
 
     Example: hydra-node job export 2 --out my-model/
     """
-    Job(client.session, number).export(out)
+    Job(client.session, number).export(out, step=step)
 
 
 def evaluate(
@@ -168,7 +170,7 @@ def evaluate(
     """Measure finished jobs by class and group, and compare them.
 
     Runs the models on this machine, on the same rows. Without --test, it uses the test set and the groups that were
-    given to `job create`. With --validation, it instead gives each job's loss and accuracy before and after training.
+    given to `job create`. With --validation, it instead gives each job's loss and accuracy at each checkpoint.
     The dashboard and later model cards show the latest results.
 
     Example: hydra-node job evaluate 1 3 --test test.csv --group-by dialect

@@ -32,7 +32,8 @@ export function job(page) {
     part("outcome", page.outcome, () => page.outcome && outcome(page.outcome));
     part("curves", page.curves, () => curves(page));
     part("shares", [page.timeline, page.segments, page.configuration], () => shares(page));
-    part("model", [page.model, page.export], () => page.model && model(page));
+    const hasCheckpoint = Boolean(page.model) || page.curves.validation_loss.length > 1;
+    part("model", [hasCheckpoint, page.model, page.export], () => hasCheckpoint && model(page));
     part("audits", page.audits, () => audits(page.audits));
     part("configuration", page.configuration, () => configuration(page.configuration));
   } else {
@@ -85,17 +86,18 @@ function model({ number, model: cid, export: status }) {
     post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
   const measured = Object.entries(status.metrics ?? {});
   const isMeasuring = status.state === "ready" && !status.metrics && !status.error;
+  const action = status.state === "ready" ? "Prepare it again" : "Evaluate and prepare the download";
   const columns = [
     ["Measured on this machine", ([stage]) => `${stage} training`],
     ["Samples", ([, each]) => count(each.samples), "number"],
-    ["Validation loss", ([, each]) => each.loss !== null && short(each.loss), "number"],
+    ["Validation loss", ([, each]) => "loss" in each && short(each.loss), "number"],
   ];
   if (measured.every(([, each]) => Number.isFinite(each.accuracy)))
     columns.push(["Accuracy", ([, each]) => percent(each.accuracy), "number"]);
   return panel(
-    "Model",
+    ["Model ", !cid && h("span", { class: "tag" }, "not final")],
     facts(
-      ["certified parameters", h("code", {}, cid)],
+      ["last certified parameters", cid ? h("code", {}, cid) : "published when the job is settled"],
       ["to replay the job", h("code", {}, `hydra-node job verify ${number}`)],
       ["to test it", h("code", {}, `hydra-node job evaluate ${number} --test FILE --group-by COLUMN`)],
     ),
@@ -113,10 +115,9 @@ function model({ number, model: cid, export: status }) {
           h(
             "a",
             { class: "button", href: `/jobs/${number}/model.zip`, download: true },
-            `Download (${size(status.size)})`,
+            `Download step ${count(status.step)} (${size(status.size)})`,
           ),
-        status.state !== "ready" &&
-          h("button", { id: "evaluate", type: "button", click: prepare }, "Evaluate and prepare the download"),
+        !status.is_final && h("button", { id: "evaluate", type: "button", click: prepare }, action),
       ),
   );
 }

@@ -23,9 +23,10 @@ function status(job) {
   return [phase(job), endAt && note(until(endAt), " left"), stalledAt && note("stalled")];
 }
 
-function validation({ curves, validation_samples: samples }) {
-  const metric = validationMetric(curves);
-  return metric && [h("strong", {}, metric.latest), note(`${metric.name} on ${count(samples)} samples`)];
+function validation(job) {
+  if (!job.validation) return null;
+  const { name, value, step, baseline } = validationMetric(job.validation);
+  return [h("strong", {}, value), note(`${name}, ${step}`), baseline && note(baseline)];
 }
 
 const JOB_COLUMNS = [

@@ -71,29 +71,34 @@ export function sparkline(name, points, steps) {
   });
 }
 
-/** Create a figure with a table view. Each line has a `name`, a `color` number and [step, value] `points`. */
+/**
+ * Create a figure with a table view. Each line has a `name`, a `color` number and [step, value] `points`.
+ * One that `isLevel` is a constant to compare with.
+ */
 export function linePlot({ id, title, lines: all, steps, format }) {
   const lines = all.filter((line) => line.points.length);
   if (!lines.length) return null;
   const data = uPlot.join(lines.map((line) => transposed(line.points)));
-  const series = lines.map(({ name, color: number, points }) => ({
+  const series = lines.map(({ name, color: number, points, isLevel }) => ({
     label: name,
     stroke: color(`--line-${number}`),
     width: 2,
     spanGaps: true,
-    points: { show: points.length < 20 },
+    dash: isLevel ? [6, 4] : undefined,
+    points: { show: !isLevel && points.length < 20 },
     value: (_, __, ___, column) => {
       const step = data[0].at(column ?? -1);
       const latest = points.findLast((point) => point[0] <= step);
       return latest ? format(latest[1]) : "–";
     },
   }));
+  const lastStep = Math.max(...lines.filter((line) => !line.isLevel).map((line) => line.points.at(-1)[0]));
   const label = `${title}: ${lines.map((line) => trend(line.name, line.points, format)).join("; ")}`;
   const chart = plot(label, data, {
     height: 180,
     axes: axes(format),
     scales: { x: stepScale(steps) },
-    series: [stepSeries(data[0].at(-1)), ...series],
+    series: [stepSeries(lastStep), ...series],
   });
   const stride = Math.ceil(data[0].length / TABLE_ROWS);
   const rows = [...data[0].keys()].filter((row) => (data[0].length - 1 - row) % stride === 0);

@@ -9,29 +9,38 @@ const SYMBOLS = { progress: "•", left: "↓", launch: "↻", accused: "!", jud
 
 export const progressBar = (value, max, label) => h("progress", { value, max, "aria-label": label });
 
-/** Return the figure by which a job is judged: its accuracy if it has one, or else its loss. Null before the first. */
-export function validationMetric(curves) {
-  const describe = (name, points, format) => ({ name, latest: format(points.at(-1)[1]) });
-  if (curves.validation_accuracy.length) return describe("accuracy", curves.validation_accuracy, percent);
-  if (curves.validation_loss.length) return describe("loss", curves.validation_loss, short);
-  return null;
+const METRICS = {
+  loss: { name: "loss", format: short },
+  accuracy: { name: "accuracy", format: percent },
+  rmse: { name: "error", format: short },
+};
+
+/** Describe the figure by which a job is judged, at the checkpoint that an export takes. */
+export function validationMetric({ metric, value, step, is_latest: isLatest, baseline }) {
+  const { name, format } = METRICS[metric];
+  return {
+    name,
+    value: format(value),
+    step: `${isLatest ? "" : "best "}at step ${count(step)}`,
+    baseline: baseline && `baseline ${format(baseline.value)}`,
+  };
 }
 
-function metricTile({ curves, validation_samples: samples, configuration: { spec } }) {
-  const metric = validationMetric(curves);
-  if (metric) return tile(`Validation ${metric.name}`, metric.latest, `on ${count(samples)} samples`);
-  return tile(
-    "Validation",
-    "–",
-    spec?.validation_split === 0 ? "no data is held out" : "measured when you export the model",
-  );
+function metricTile({ validation, configuration: { spec } }) {
+  if (!validation) {
+    const reason = spec?.validation_split === 0 ? "no data is held out" : "not measured on this machine";
+    return tile("Validation", "–", reason);
+  }
+  const { name, value, step, baseline } = validationMetric(validation);
+  const details = [step, `${count(validation.samples)} samples`, baseline];
+  return tile(`Validation ${name}`, value, details.filter(Boolean).join(" · "));
 }
 
 function timeTile({ progress, ended, ended_at: endedAt, work_end: deadline }) {
   const timeLeft = (value, ...note) => tile("Time left", value, note);
   const isComplete = progress.certified === progress.steps;
   if (ended) return timeLeft(isComplete ? "Done" : "Ended", when(endedAt));
-  if (isComplete) return timeLeft("Trained", "pay and model follow");
+  if (isComplete) return timeLeft("Trained", "pay and refund follow");
   if (progress.stalled_at) return timeLeft("Stalled", "since ", when(progress.stalled_at));
   if (progress.end_at) return timeLeft(until(progress.end_at), "until ", when(progress.end_at));
   return timeLeft("–", "deadline ", when(deadline));
@@ -52,15 +61,22 @@ export function tiles(page) {
   ];
 }
 
-export function curves({ curves: all, progress: { steps } }) {
+export function curves({ curves: all, validation, progress: { steps } }) {
   const losses = [
     { name: "training", color: 1, points: all.loss },
     { name: "validation", color: 2, points: all.validation_loss },
   ];
-  const accuracy = [{ name: "validation", color: 2, points: all.validation_accuracy }];
+  const besideBaseline = (metric) => {
+    const lines = [{ name: "validation", color: 2, points: all[`validation_${metric}`] }];
+    if (validation?.metric !== metric || !validation.baseline) return lines;
+    const { method, value } = validation.baseline;
+    const points = [0, steps].map((step) => [step, value]);
+    return [...lines, { name: `baseline (${method})`, color: 3, points, isLevel: true }];
+  };
   const figures = [
     linePlot({ id: "loss-table", title: "Loss", steps, lines: losses, format: short }),
-    linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: accuracy, format: percent }),
+    linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: besideBaseline("accuracy"), format: percent }),
+    linePlot({ id: "error-table", title: "Root mean squared error", steps, lines: besideBaseline("rmse"), format: short }),
   ].filter(Boolean);
   if (!figures.length) return panel("Loss", nothing("Curves appear once validators have certified the first steps."));
   return h("div", { class: "columns" }, figures);

@@ -177,13 +177,14 @@ def checkpoint_limit(spec: TrainingSpec) -> int:
     return 4 * spec.parameters + PROGRAM_EXTRA_BYTES
 
 
-def audit_warnings(document: SettlementDocument, planned_steps: int) -> tuple[str, ...]:
-    """Return the reasons why the model that a closing round names is incomplete or contains false work."""
+def audit_warnings(document: SettlementDocument, spec: TrainingSpec, step: int) -> tuple[str, ...]:
+    """Return a closing round's reasons why the model after `step` steps is incomplete or contains false work."""
     warnings = []
-    if document.steps < planned_steps:
-        warnings.append(f"the job ended after {document.steps:,} of {planned_steps:,} steps")
-    if document.false_steps:
-        steps = ", ".join(str(step) for step in document.false_steps)
+    if document.steps < spec.steps and document.steps <= step:
+        done, planned = document.steps * spec.inner_steps, spec.steps * spec.inner_steps
+        warnings.append(f"the job ended after {done:,} of {planned:,} steps")
+    steps = ", ".join(str(each) for each in document.false_steps if each < step)
+    if steps:
         warnings.append(f"the model includes false steps that were found only after their certification: {steps}")
     convicted = sum(1 for each in document.trainers if each.offense and each.samples)
     if convicted:

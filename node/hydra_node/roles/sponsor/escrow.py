@@ -71,8 +71,18 @@ def cancel(session: Session, number: int) -> None:
         refund = collect_refund(client, number)
         session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
     else:
-        text = f"canceled; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded"
-        session.report(Deadline(text, Topic.CANCELED, job.work_end, job=number))
+        session.report(describe_notice(client, number, "canceled"))
+
+
+def describe_notice(client: ChainClient, number: int, what_happened: str) -> Deadline:
+    """Return the event that says until when a canceled job or campaign pays, and when it refunds. Blocking."""
+    job = client.escrow.job(number)
+    earliest = format_timestamp(job.work_end + job.appeal_seconds)
+    text = (
+        f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded: "
+        f"soon after {earliest} unless somebody appeals, and at the latest after {format_timestamp(job.expiry)}"
+    )
+    return Deadline(text, Topic.CANCELED, job.work_end, job=number)
 
 
 def collect_refund(client: ChainClient, number: int) -> Refunded:

@@ -13,6 +13,7 @@ from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
 from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import SmallModel
 from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
@@ -20,8 +21,9 @@ from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
 from hydra_node.roles.sponsor.jobs import evaluation, summary
+from hydra_node.roles.sponsor.jobs.continuation import with_base_model
+from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.evaluate import records
-from hydra_node.roles.sponsor.jobs.export import export_model
 from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
@@ -35,6 +37,7 @@ from hydra_node.roles.sponsor.jobs.inputs import (
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
@@ -59,6 +62,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     # Naming the same trainers in another order or spelling must not escrow a second reward.
     request = replace(request, trainers=inputs.trainers)
     chain = session.signer
+    delivery = ModelDelivery(session, out, has_new_test=inputs.holdout is not None) if wait else None
 
     with temporary_store() as store:
         # 1. Look for the job of an equal request. Planning takes long, but only a plan tells modules apart.
@@ -67,7 +71,8 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             key = job_key(request, chain.currency, list(inputs.sources.values()))
         else:
             planned = _plan(session, request, inputs, store, chain)
-            key = request_key(request, chain.currency, model=planned.spec.program, data=planned.spec.dataset, loss=None)
+            traced = {"model": planned.spec.program, "data": planned.spec.dataset, "loss": None}
+            key = request_key(request, chain.currency, early_stopping=False, **traced)
         number = resume_opening(session, key)
 
         if number is None:
@@ -84,7 +89,9 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             copy_inputs(planned.spec, store, WalletNode(session).block_store())
             if inputs.holdout:
                 records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
-            escrow = partial(_escrow_and_follow, session, planned, price, key, wait=wait)
+            own = records.OwnJob(planned.preview, planned.validation)
+            records.save_own_job(session.config.home, planned.spec.digest(), own)
+            escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, delivery=delivery)
 
     # 4. Escrow the reward. Stay until validators hold the inputs or, with `wait`, until the job has ended.
     if number is None:
@@ -92,13 +99,8 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     else:
         if inputs.holdout:
             evaluation.remember(session, number, inputs.holdout)
-        session.run(partial(resume, session, number=number, wait=wait))
-
-    # 5. Save the model, and evaluate it on the test set.
-    if out:
-        export_model(session, number, out, planned.spec.digest() if planned else None)
-    if wait and inputs.holdout:
-        session.run(partial(evaluation.evaluate_as_requested, session, number))
+        _set_early_stopping(session, number, request)
+        session.run(partial(resume, session, number=number, delivery=delivery))
     return number
 
 
@@ -122,15 +124,15 @@ def job_key(request: JobRequest, currency: Currency, sources: list[str | Frame])
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
-    # The test set is no part of the job, so a corrected one must not escrow a second reward.
-    return request_key(request, currency, *inputs, data=sources, test=None, group_by=())
+    # The test set and early stopping are no part of the job, so changing them must not escrow a second reward.
+    return request_key(request, currency, *inputs, data=sources, test=None, group_by=(), early_stopping=False)
 
 
 def _plan(
     session: Session, request: JobRequest, inputs: JobInputs, store: BlockStore, chain: ChainClient | None
 ) -> JobPlan:
     """Run `plan` within a network's memory ceiling. Trainers are expected at home, but on a LAN for a devnet."""
-    make_plan = partial(plan, request, inputs, default_links="home")
+    make_plan = partial(plan, default_links="home")
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)
         if chain.deployment.chain_id in LOCAL_CHAINS:
@@ -138,9 +140,10 @@ def _plan(
 
     async def work(report: Listener) -> JobPlan:
         async with open_store(session, inputs, store) as ipfs:
-            return await asyncio.to_thread(make_plan, ipfs, report)
+            return await asyncio.to_thread(make_plan, with_folder, inputs, ipfs, report)
 
-    planned = session.run(work)
+    with with_base_model(session, request) as with_folder:
+        planned = session.run(work)
     release_freed_memory()
     return planned
 
@@ -168,13 +171,34 @@ def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: Tra
 
 
 async def _escrow_and_follow(
-    session: Session, planned: JobPlan, price: Quote, key: str, report: Listener, *, wait: bool
+    session: Session,
+    planned: JobPlan,
+    price: Quote,
+    key: str,
+    report: Listener,
+    *,
+    request: JobRequest,
+    delivery: ModelDelivery | None,
 ) -> int:
     spec = planned.spec
     write_private(title_file(session, spec.digest()), job_title(spec).encode())
+
+    def open_on_chain(ipfs: IpfsClient) -> int:
+        opening = partial(open_job, session.signer, ipfs, spec, price.offer, price.terms)
+        number = opening(key=key, trainers=planned.trainers, report=report)
+        _set_early_stopping(session, number, request)  # in this thread, which Ctrl+C does not stop
+        return number
+
     # The node starts first, since validators ask for the inputs as soon as the job is on chain.
     async with WalletNode(session).shared(session.signer) as host:
-        opening = partial(open_job, session.signer, host.ipfs, spec, price.offer, price.terms)
-        number = await asyncio.to_thread(opening, key=key, trainers=planned.trainers, report=report)
-        await follow(session, host, report, number, wait=wait)
+        number = await asyncio.to_thread(open_on_chain, host.ipfs)
+        await follow(session, host, report, number, delivery)
     return number
+
+
+def _set_early_stopping(session: Session, number: int, request: JobRequest) -> None:
+    """Let the latest request decide, so that a sponsor can change its mind while the job runs."""
+    folder = RunFolder.of_job(session.config.home, session.reader, number)
+    if request.early_stopping != folder.stops_early():
+        folder.set_early_stopping(request.early_stopping)
+        session.note(f"early stopping is {'on' if request.early_stopping else 'off'} for job {number}")

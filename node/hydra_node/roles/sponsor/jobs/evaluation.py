@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -16,9 +17,10 @@ from hydra_node.datasets.campaign_manifest import KeyLookup
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
-from hydra_node.events import Busy, Evaluated, Listener, Note, Notice, Planning, Topic
+from hydra_node.events import Busy, Evaluated, Listener, ModelMeasured, Note, Notice, Planning, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol import settlements
 from hydra_node.roles.participant.datasets import key_ring
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns import names
@@ -26,9 +28,14 @@ from hydra_node.roles.sponsor.jobs.evaluate import records, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_holdout
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
+from hydra_node.roles.sponsor.jobs.validation.curve import Metrics
+from hydra_node.roles.sponsor.jobs.validation.wording import announce, describe_results
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import extras
+
+if TYPE_CHECKING:
+    from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 
 _log = logging.getLogger(__name__)
 
@@ -118,7 +125,40 @@ def evaluate(
         holdout = Holdout(holdout.source, _columns(group_by) or holdout.group_by, replace(holdout.options, **given))
     else:
         holdout = locate(session, test, group_by, options)
-    return session.run(lambda report: _evaluate(session, numbers, holdout, report))
+    extras.require(extras.Extra.SPONSOR)
+
+    async def run(report: Listener) -> list[Outcome]:
+        from hydra_node.roles.sponsor.jobs.trained_model import find_model
+
+        report(Busy("waiting for the models"))
+        async with WalletNode(session).guest(session.reader) as host:
+            models = [await find_model(session.reader, host.ipfs, session.config.home, each) for each in numbers]
+            return await _evaluate(session, host.ipfs, models, holdout, report)
+
+    return session.run(run)
+
+
+def measure_job(session: Session, number: int) -> Metrics:
+    """Complete and report a job's validation curve. See `Job.measure`."""
+    from hydra_node.roles.sponsor.jobs.trained_model import find_model
+
+    client = session.reader
+    require_job(client, number, Kind.TRAINING)
+
+    async def run(report: Listener) -> Metrics:
+        report(Busy("waiting for the results on the validation split"))
+        async with WalletNode(session).guest(client) as host:
+            with settlements.fetching_result(client.history, number, f"job {number}'s dataset"):
+                trained = await find_model(client, host.ipfs, session.config.home, number, measure=True)
+        if not trained.spec.validation_split:
+            raise InvalidOptionError(f"job {number} has no validation split", remedy="evaluate it with --test FILE")
+        for point in trained.curve.points:
+            report(announce(trained.curve, point, number))
+        lines = [f"job {number}, {line}" for line in describe_results(trained.curve, str(trained.checkpoint))]
+        report(ModelMeasured("\n".join(lines), trained.metrics, job=number))
+        return trained.metrics
+
+    return session.run(run)
 
 
 def _latest_holdout(session: Session, numbers: Sequence[int]) -> Holdout:
@@ -131,13 +171,13 @@ def _latest_holdout(session: Session, numbers: Sequence[int]) -> Holdout:
     )
 
 
-async def evaluate_as_requested(session: Session, number: int, report: Listener) -> None:
-    """Evaluate a settled job if it was created with a test set. A failure is reported, and not raised."""
-    holdout = await asyncio.to_thread(remembered, session, number)
-    if holdout is None:
-        return
+async def evaluate_as_requested(
+    session: Session, ipfs: IpfsClient, trained: "TrainedModel", holdout: Holdout, report: Listener
+) -> None:
+    """Evaluate a job on the test set with which it was created. A failure is reported, and not raised."""
+    number = trained.job_id
     try:
-        await _evaluate(session, [number], holdout, report)
+        await _evaluate(session, ipfs, [trained], holdout, report)
     except Exception as error:  # noqa: BLE001  the job has succeeded, and a script must still reach its export
         _log.debug("the evaluation of job %d failed", number, exc_info=True)
         text = (
@@ -146,22 +186,20 @@ async def evaluate_as_requested(session: Session, number: int, report: Listener)
         report(Notice(text, Topic.NOT_EVALUATED, job=number))
 
 
-async def _evaluate(session: Session, numbers: Sequence[int], holdout: Holdout, report: Listener) -> list[Outcome]:
+async def _evaluate(
+    session: Session, ipfs: IpfsClient, models: Sequence["TrainedModel"], holdout: Holdout, report: Listener
+) -> list[Outcome]:
     extras.require(extras.Extra.SPONSOR)
     busy = Busy("waiting for the results on the test set")
     report(busy)
     from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
-    from hydra_node.roles.sponsor.jobs.trained_model import find_model
 
     @cache
     def note(text: str) -> None:
         report(Note(text))
         report(busy)
 
-    client = session.reader
-    async with WalletNode(session).guest(client) as host:
-        models = [await find_model(client, host.ipfs, number) for number in numbers]
-        outcomes = await asyncio.to_thread(measure, host.ipfs, models, holdout, note, key_ring(session).get_keys)
+    outcomes = await asyncio.to_thread(measure, ipfs, models, holdout, note, key_ring(session).get_keys)
     for model, outcome in zip(models, outcomes, strict=True):
         records.save_outcome(session.config.home, str(model.checkpoint), outcome)
         is_baseline = outcome.job == outcomes[-1].baseline  # the others' tables have its figures

@@ -9,12 +9,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.enums import Kind
+from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
 from hydra_node.datasets import sharded
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, ModelExported
-from hydra_node.ipfs.disk import atomic_create, require_absent
+from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import WEIGHTS_FILE
@@ -22,11 +23,10 @@ from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.jobs.evaluate import records, wording
-from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
-from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_stages
 from hydra_node.roles.sponsor.jobs.model_card import render_card
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, find_model, read_trained
+from hydra_node.roles.sponsor.jobs.validation.wording import describe_results
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem
@@ -34,16 +34,16 @@ from hydra_node.system import filesystem
 if TYPE_CHECKING:
     from torch import nn
 
+CARD_FILE = "README.md"
 
-async def write_model(
-    ipfs: IpfsClient, trained: TrainedModel, path: Path, outcome: Outcome | None, metrics: Metrics
-) -> None:
+
+async def write_model(ipfs: IpfsClient, trained: TrainedModel, path: Path, outcome: Outcome | None) -> None:
     """Atomically create a .safetensors file, or else a folder whose card has these results."""
     with atomic_create(path) as temporary:
         if path.suffix == ".safetensors":
             await asyncio.to_thread(write_file, ipfs, trained, temporary)
         else:
-            await asyncio.to_thread(write_folder, ipfs, trained, temporary, wording.for_card(outcome), metrics)
+            await asyncio.to_thread(write_folder, ipfs, trained, temporary, wording.for_card(outcome))
 
 
 def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
@@ -54,9 +54,7 @@ def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
         filesystem.replace(folder / WEIGHTS_FILE, file)
 
 
-def write_folder(
-    ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "", metrics: Metrics | None = None
-) -> None:
+def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "") -> None:
     """Write the model and a model card into a new folder, without running the model. Blocking.
 
     Args:
@@ -64,23 +62,38 @@ def write_folder(
         trained: The result of `find_model`.
         folder: The folder to create.
         test_results: A further section of the card, in Markdown.
-        metrics: An earlier result of `measure`, for the card and for metrics.json.
 
     Raises:
         StorageError: No peer provides the weights, the checkpoint or the dataset's license.
         InsufficientMemoryError: The model does not fit in memory.
     """
     program = open_program(ipfs, trained.spec)
-    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
+    card = _card(ipfs, program, trained, test_results)
     folder.mkdir()
     save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
+    (folder / CARD_FILE).write_bytes(card)
+    if trained.metrics:
+        (folder / "metrics.json").write_text(json.dumps(trained.metrics, indent=2), encoding="utf-8", newline="\n")
+
+
+def _card(ipfs: IpfsClient, program: Program, trained: TrainedModel, test_results: str) -> bytes:
+    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
     has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
-    card = render_card(
-        trained, read_recipe(program), data_license, metrics or {}, has_8_bits=has_8_bits, test_results=test_results
+    card = render_card(trained, read_recipe(program), data_license, has_8_bits=has_8_bits, test_results=test_results)
+    return card.encode()
+
+
+def describe_export(trained: TrainedModel, path: Path, *further: str) -> ModelExported:
+    """Return the event that says what was saved and how good it is, with `further` lines."""
+    checkpoint = str(trained.checkpoint)
+    origin = f"job {trained.job_id}" if trained.job_id else "this run"
+    steps = f"step {trained.step:,} of {trained.spec.steps * trained.spec.inner_steps:,}"
+    caveat = "" if trained.is_final else " (not final)"
+    headline = f"{path}: the model of {origin} at {steps}{caveat}, {checkpoint}"
+    text = "\n".join([headline, *describe_results(trained.curve, checkpoint), *further])
+    return ModelExported(
+        text, checkpoint, str(path), trained.metrics, trained.step, trained.is_final, job=trained.job_id
     )
-    (folder / "README.md").write_text(card, encoding="utf-8", newline="\n")
-    if metrics:
-        (folder / "metrics.json").write_text(json.dumps(metrics, indent=2), encoding="utf-8", newline="\n")
 
 
 def check_destination(path: Path) -> None:
@@ -90,36 +103,51 @@ def check_destination(path: Path) -> None:
     require_absent(path)
 
 
-def export_model(session: Session, number: int, path: Path, planned: bytes | None = None) -> ModelExported:
-    """Save a job's model. That needs no sandbox if this process has `planned` the spec with this digest."""
+def export_model(session: Session, number: int, path: Path, step: int | None = None) -> ModelExported:
+    """Save a job's best checkpoint, or the one after `step` optimizer steps. See `Job.export`."""
     check_destination(path)
     client = session.reader
     require_job(client, number, Kind.TRAINING)
-    home = session.config.home
-    has_card = path.suffix != ".safetensors"
 
     async def download(report: Listener) -> ModelExported:
-        report(Busy("waiting for the model's download"))
+        report(Busy("waiting for the model"))
         async with WalletNode(session).guest(client) as host:
-            trained = await find_model(client, host.ipfs, number)
-            trained = trained._replace(is_own=trained.spec.digest() == planned)
-            outcome = records.load_outcome(home, str(trained.checkpoint))
-            metrics = records.load_metrics(home, str(trained.checkpoint))
-            what = f"job {number}'s dataset, whose license the card states,"
-            with settlements.fetching_result(client.history, number, what, ", or use --out FILE.safetensors"):
-                await write_model(host.ipfs, trained, path, outcome, metrics)
-        lines = [f"{path}: the model of job {number}, {trained.checkpoint}", *describe_stages(metrics)]
-        if outcome:
-            lines.append(wording.headline(outcome))
-        elif has_card and records.load_holdout(home, trained.spec.digest()):
-            lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
-        elif trained.spec.validation_split and not metrics:
-            lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
-        exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(path), metrics, job=number)
-        report(exported)
-        return exported
+            trained = await find_model(client, host.ipfs, session.config.home, number, step)
+            return await export_found(session, host.ipfs, trained, path, report)
 
     return session.run(download)
+
+
+async def export_found(
+    session: Session, ipfs: IpfsClient, trained: TrainedModel, path: Path, report: Listener
+) -> ModelExported:
+    """Save a result of `find_model`, with its latest results on a test set, and report that."""
+    number = trained.job_id
+    assert number is not None
+    home = session.config.home
+    outcome = records.load_outcome(home, str(trained.checkpoint))
+    what = f"job {number}'s dataset, whose license the card states,"
+    with settlements.fetching_result(session.reader.history, number, what, ", or use --out FILE.safetensors"):
+        await write_model(ipfs, trained, path, outcome)
+
+    lines = []
+    is_default = trained.curve.best is None or trained.step == trained.curve.best.step  # which `job evaluate` takes
+    if outcome:
+        lines.append(wording.headline(outcome))
+    elif is_default and path.is_dir() and records.load_holdout(home, trained.spec.digest()):
+        lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
+    elif trained.spec.validation_split and not trained.metrics:
+        lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")
+    exported = describe_export(trained, path, *lines)
+    report(exported)
+    return exported
+
+
+def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Path) -> None:
+    """Replace the card in an earlier export of the same checkpoint. Blocking."""
+    test_results = wording.for_card(records.load_outcome(home, str(trained.checkpoint)))
+    with atomic_write(folder / CARD_FILE) as file:
+        file.write(_card(ipfs, open_program(ipfs, trained.spec), trained, test_results))
 
 
 def load_into(session: Session, number: int, model: nn.Module) -> None:
@@ -131,7 +159,7 @@ def load_into(session: Session, number: int, model: nn.Module) -> None:
 
     async def fetch(_report: Listener) -> Mapping[str, Any]:
         async with WalletNode(session).guest(client) as host:
-            trained = await find_model(client, host.ipfs, number)
+            trained = await find_model(client, host.ipfs, session.config.home, number)
             program = await asyncio.to_thread(open_program, host.ipfs, trained.spec)
             return program.unflatten(await asyncio.to_thread(read_trained, host.ipfs, trained, program))
 

@@ -1,7 +1,10 @@
 """Open a training job on chain, follow it to its end, and collect its model and its refund."""
 
 import asyncio
+import logging
+import statistics
 from collections.abc import Sequence
+from functools import lru_cache, partial
 
 from hydra_node.chain.bindings.events import Certified
 from hydra_node.chain.bindings.structs import Job, TrainingTerms
@@ -11,17 +14,26 @@ from hydra_node.chain.contracts.lifecycle import current_phase, display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.errors import HydraError
-from hydra_node.events import JobCreated, JobSettled, Listener, ModelPinned, Notice, Progress, Topic
-from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.events import JobCreated, JobSettled, Listener, ModelPinned, Note, Notice, Progress, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import in_background
+from hydra_node.protocol.curves import SCALE
+from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import pin_model, publish_inputs
+from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.terms import Offer, check_training
-from hydra_node.roles.participant.documents import fetch_spec
-from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
+from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
+from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
+from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint
+from hydra_node.roles.sponsor.jobs.validation.tracking import POLL_SECONDS, CurveTracker
+from hydra_node.roles.sponsor.jobs.validation.wording import NO_IMPROVEMENT, announce
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+
+_log = logging.getLogger(__name__)
 
 
 def open_job(
@@ -49,46 +61,93 @@ def open_job(
     return number
 
 
-async def resume(session: Session, report: Listener, number: int, *, wait: bool = True) -> Cid | None:
+async def resume(session: Session, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
     """Start the sponsor's node and `follow` a job that is already open."""
     async with WalletNode(session).shared(session.signer) as host:
-        return await follow(session, host, report, number, wait=wait)
+        await follow(session, host, report, number, delivery)
 
 
-async def follow(session: Session, host: Host, report: Listener, number: int, *, wait: bool) -> Cid | None:
-    """Publish a job's inputs and serve them until it has ended. Then store its model, if any, and return its CID.
+async def follow(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
+    """Publish a job's inputs and serve them until it has ended. Show how it learns, and deliver and store its model.
 
-    Without `wait`, return None once validators hold the inputs, and leave the rest to a background node.
+    Without a `delivery`, return once validators hold the inputs, and leave the rest to a background node.
     """
     client = session.signer
     job = await asyncio.to_thread(client.escrow.job, number)
     if job.sponsor == client.address:
         await asyncio.to_thread(publish_inputs, client, host.ipfs, number)
     with resumable(client, number, report):
-        await serve_inputs(session, number, report, wait=wait)
-        if not wait:
-            return None
-        spec = await fetch_spec(client, host.ipfs, number)
-        await _report_progress(client, number, spec, report)
+        tracker = await asyncio.to_thread(CurveTracker.of, client, host, session.config.home, number)
+        await serve_inputs(session, number, report, wait=delivery is not None)
+        if tracker and tracker.spec.validation_split:
+            report(
+                Note("the validation curve, the best checkpoint and early stopping need this machine to stay online")
+            )
+        if delivery is None:
+            return
+        if tracker:
+            async with in_background(tracker.run(report), _report_curve(tracker, delivery, report)) as (_, reporting):
+                await _report_progress(client, host.ipfs, number, report)
+                await reporting  # an export may be under way
+        else:
+            await _report_progress(client, host.ipfs, number, report)
         report(await asyncio.to_thread(collect_refund, client, number))
-        try:
-            cid = await pin_model(client, host.ipfs, number)
-        except HydraError as error:
-            report(Notice(str(error), Topic.MODEL_NOT_PINNED, job=number))
-            return None
-    export = client.command(f"job export {number} --out FOLDER")
-    report(ModelPinned(f"this node has the model; run: {export}", str(cid), job=number))
-    return cid
+        has_model = await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
+        if has_model or delivery.out:
+            await delivery.conclude(host.ipfs, number, report)
 
 
-async def _report_progress(client: ChainClient, job: int, spec: TrainingSpec | None, report: Listener) -> None:
+async def _store_model(
+    client: ChainClient, ipfs: IpfsClient, number: int, report: Listener, *, is_exported: bool
+) -> bool:
+    """Pin the model that an ended job has published, and return whether that has succeeded."""
+    try:
+        cid = await pin_model(client, ipfs, number)
+    except HydraError as error:
+        report(Notice(str(error), Topic.MODEL_NOT_PINNED, job=number))
+        return False
+    text = "this node has the model"
+    if not is_exported:
+        text += "; run: " + client.command(f"job export {number} --out FOLDER")
+    report(ModelPinned(text, str(cid), job=number))
+    return True
+
+
+async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: Listener) -> None:
+    """Report each point, whichever process has measured it, and deliver the best. Returns when the job has ended."""
+    client = tracker.client
+    number = tracker.number
+    shown: set[CurvePoint] = set()
+    has_shown_stop = False
+    while True:
+        job = lifecycle.job_state(client.history, number)
+        knows_best = tracker.knows_best  # first, so that all that has led to it is shown before the model
+        has_stopped = tracker.has_stopped_early
+        curve = tracker.folder.curve()
+        for point in curve.points:
+            if point not in shown:
+                report(announce(curve, point, number))
+                shown.add(point)
+        if job.ended_at:
+            return
+        if has_stopped and not has_shown_stop:
+            report(await asyncio.to_thread(describe_notice, client, number, f"stopped early, {NO_IMPROVEMENT}"))
+            has_shown_stop = True
+        if knows_best and not delivery.is_done:
+            await delivery.deliver(tracker.host.ipfs, number, report)
+        await asyncio.sleep(POLL_SECONDS)
+
+
+async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, report: Listener) -> None:
     """Report each change of a training job's phase and of its certified steps, until it has ended."""
+    spec = await fetch_spec(client, ipfs, job)
     name = display_name(Kind.TRAINING, job, job_title(spec) if spec else "")
     terms = await asyncio.to_thread(client.training.terms, job)
     progress = JobProgress(terms.steps, spec.inner_steps if spec else 1)
     pay_at: int | None = None
     seen = 0
     shown = ""
+    loss_of = lru_cache(maxsize=1)(partial(_training_loss, ipfs))
 
     def news(state: Job) -> bool:
         return bool(state.ended_at) or client.history.count != seen
@@ -103,11 +162,24 @@ async def _report_progress(client: ChainClient, job: int, spec: TrainingSpec | N
         latest = await asyncio.to_thread(client.settlements.round, job)
         if latest.closing and latest.appeal_end:
             pay_at = latest.appeal_end
-        text = progress.describe(phase, pay_at)
+        certifications = head_of(client.history, job).certifications
+        loss = await asyncio.to_thread(loss_of, certifications[-1]) if certifications else None
+        text = progress.describe(phase, pay_at, loss)
         if text != shown:
-            report(Progress(f"{name}: {text}", job=job, steps=steps))
+            report(Progress(f"{name}: {text}", job=job, steps=steps, loss=loss))
             shown = text
         await lifecycle.wait_for(client, job, news, "its end")
 
     phase = await asyncio.to_thread(current_phase, client, job)
     report(JobSettled(f"{name}: {phase}", job=job, state=lifecycle.job_state(client.history, job).state.name))
+
+
+def _training_loss(ipfs: IpfsClient, certification: Certification) -> float | None:
+    """Return the mean loss that trainers have signed in a certified segment, if it is at hand. Blocking."""
+    try:
+        losses = [step.metrics().loss for step in fetch_segment(ipfs, certification, FETCH_TIMEOUT)]
+    except HydraError as error:
+        _log.debug("showing no training loss: %s", error)
+        return None
+    finite = [loss / SCALE for loss in losses if loss is not None]
+    return statistics.fmean(finite) if finite else None

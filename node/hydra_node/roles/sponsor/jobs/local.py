@@ -1,6 +1,6 @@
 """Train a request on this machine, with no chain, wallet or peers: `hydra-node job create --local`.
 
-The plan, the steps and the export are those of a paid job with one trainer, so both end with the same weights.
+The plan, the steps and the export are those of a paid job with one trainer, so both pass through the same weights.
 """
 
 import asyncio
@@ -9,25 +9,36 @@ import hashlib
 import os
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import joblib
 import msgspec
 from filelock import FileLock, Timeout
 
+from hydra_node.compute.engine.evaluate import checkpoint_buffers
+from hydra_node.compute.engine.model import FlatModel
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.errors import HydraError
 from hydra_node.events import Busy, Evaluated, Listener, ModelExported, Note, Notice, Plan, Topic
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.options import DEFAULT_TRAINERS
-from hydra_node.models.preview import Preview
 from hydra_node.roles.sponsor.jobs import export, summary
-from hydra_node.roles.sponsor.jobs.evaluate import validation, wording
+from hydra_node.roles.sponsor.jobs.continuation import with_base_model
+from hydra_node.roles.sponsor.jobs.evaluate import wording
 from hydra_node.roles.sponsor.jobs.inputs import JobInputs, check_out, open_store, resolve_inputs, temporary_store
-from hydra_node.roles.sponsor.jobs.plan import plan
+from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
-from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_step, store_kept
+from hydra_node.roles.sponsor.jobs.validation.curve import checkpoint_spacing
+from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.validation.scoring import CheckpointScorer
+from hydra_node.roles.sponsor.jobs.validation.wording import NO_IMPROVEMENT, announce
+from hydra_node.runner.checkpoints import KeptCheckpoints
 from hydra_node.runner.local_training import train_alone
+from hydra_node.runner.stoppable import run_stoppable
 from hydra_node.session import config
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
@@ -41,12 +52,12 @@ def plan_locally(session: Session, request: JobRequest) -> Plan:
     """Return the plan of a local run, and keep nothing of it."""
     request = _for_this_machine(session, request)
     inputs = resolve_inputs(session, request)
-    with temporary_store() as store:
+    with with_base_model(session, request) as with_folder, temporary_store() as store:
 
         async def work(report: Listener) -> Plan:
             async with open_store(session, inputs, store) as ipfs:
                 return summary.show_local(
-                    await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False), report
+                    await asyncio.to_thread(plan, with_folder, inputs, ipfs, report, publishes=False), report
                 )
 
         return session.run(work)
@@ -62,21 +73,57 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
 
     async def work(report: Listener) -> ModelExported:
         async with open_store(session, inputs, store) as ipfs:
-            planned = await asyncio.to_thread(plan, request, inputs, ipfs, report, publishes=False)
+            planned = await asyncio.to_thread(plan, with_folder, inputs, ipfs, report, publishes=False)
             release_freed_memory()
             folder = session.config.home / "local" / _run_name(request, planned.spec)
             hint = Notice(f"repeat the request to resume, or delete {folder} to start over", Topic.INTERRUPTED)
             with _locked(folder), if_interrupted(report, hint):
                 spec = _first_spec(folder, planned.spec)
                 summary.show_local(planned._replace(spec=spec), report)
-                checkpoint = await train_alone(ipfs, spec, folder, threads, report)
-                trained = TrainedModel(None, spec, checkpoint, is_own=True)
-                exported = await _measure_and_export(ipfs, trained, inputs, out, report, preview=planned.preview)
+                train = partial(_train, ipfs, planned._replace(spec=spec), folder, threads, report)
+                trained = await run_stoppable(partial(train, stops_early=request.early_stopping))
+                exported = await _measure_and_export(ipfs, trained, inputs, out, report)
             filesystem.discard(folder)
         return exported
 
-    with temporary_store() as store:
+    with with_base_model(session, request) as with_folder, temporary_store() as store:
         return session.run(work)
+
+
+def _train(
+    ipfs: IpfsClient, planned: JobPlan, path: Path, threads: int, report: Listener, *, stops_early: bool
+) -> TrainedModel:
+    """Train in the folder `path`, measure checkpoints on the way, and return the best. Blocking."""
+    spec = planned.spec
+    folder = RunFolder(KeptCheckpoints(path))
+    spacing = checkpoint_spacing(spec, planned.validation, stops_early=stops_early)
+
+    def should_stop(model: FlatModel, state: TrainState) -> bool:
+        is_last = state.step == spec.steps
+        if not planned.validation or (state.step % spacing and not is_last):
+            return False
+        earlier = folder.curve()
+        step = state.step * spec.inner_steps
+        if earlier.points and step <= earlier.points[-1].step:  # a resumed run repeats some steps
+            return stops_early and earlier.has_plateaued
+        curve = CheckpointScorer.of(ipfs, model, planned.preview).extend(earlier, state.parameters, state.step)
+        if state.step and curve.best == curve.points[-1]:
+            folder.checkpoints.add(state)  # before the curve names it
+        folder.save_curve(curve)
+        folder.prune(spec, capacity=1)
+        report(announce(curve, curve.points[-1], job=None))
+        return stops_early and curve.has_plateaued
+
+    last = train_alone(ipfs, spec, path, threads, report, should_stop=should_stop)
+    if last.step < spec.steps:
+        report(Note(f"stopped early, {NO_IMPROVEMENT}"))
+    curve = folder.curve()
+    step = choose_step(curve, [each * spec.inner_steps for each in (0, *folder.checkpoints.steps(), last.step)])
+    if step == last.step * spec.inner_steps:
+        checkpoint = ipfs.add(checkpoint_buffers(open_program(ipfs, spec), last.parameters, last.step))
+    else:
+        checkpoint = store_kept(ipfs, spec, folder, step)
+    return TrainedModel(None, spec, checkpoint, is_own=True, step=step, curve=curve)
 
 
 def _for_this_machine(session: Session, request: JobRequest) -> JobRequest:
@@ -124,15 +171,12 @@ def _flush(out: Path) -> None:
 
 
 async def _measure_and_export(
-    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener, *, preview: Preview | None
+    ipfs: IpfsClient, trained: TrainedModel, inputs: JobInputs, out: Path, report: Listener
 ) -> ModelExported:
     """Measure first, so that the card has the results. If that fails, a repeated run resumes after the last step."""
     from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure  # imports torch
 
     report(Busy("waiting for the model's results"))
-    metrics = await asyncio.to_thread(validation.measure, ipfs, trained)
-    if metrics and not metrics["after"]["loss"] < metrics["before"]["loss"]:  # also if it is NaN
-        report(Note("warning: training did not lower the validation loss; try a lower learning rate, or more data"))
     outcome = None
     if inputs.holdout:
         # Planning has read the test set, and reported all that there is to say about it.
@@ -140,11 +184,8 @@ async def _measure_and_export(
         report(Evaluated(wording.for_terminal(outcome), msgspec.to_builtins(outcome)))
 
     report(Busy("waiting for the export"))
-    await export.write_model(ipfs, trained, out, outcome, metrics)
+    await export.write_model(ipfs, trained, out, outcome)
     await asyncio.to_thread(_flush, out)  # the checkpoint is deleted next, and a power cut must not take both
-    lines = [f"{out}: the model of this run, {trained.checkpoint}", *validation.describe_stages(metrics)]
-    if preview:
-        lines.append(preview.compare(metrics["after"]))
-    exported = ModelExported("\n".join(lines), str(trained.checkpoint), str(out), metrics)
+    exported = export.describe_export(trained, out)
     report(exported)
     return exported

@@ -17,9 +17,8 @@ from hydra_node.models.recipe import (
 )
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.roles.sponsor.jobs.assurance import CARD_WORDING
-from hydra_node.roles.sponsor.jobs.evaluate.records import Metrics
-from hydra_node.roles.sponsor.jobs.evaluate.validation import describe_stages
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.roles.sponsor.jobs.validation.wording import describe_results, markdown_table
 from hydra_node.system.terminal import pluralize
 
 _CARD = """\
@@ -76,17 +75,20 @@ row = {"COLUMN": "VALUE"}  # fill in each of the input columns above
 print(classify(".", [row]))"""
 
 
-def _metrics_section(trained: TrainedModel, recipe: Recipe, metrics: Metrics) -> str:
+def _metrics_section(trained: TrainedModel, recipe: Recipe) -> str:
     if not trained.spec.validation_split:
         return "The job had no validation split."
-    if not metrics:
+    if not trained.metrics:
         return f"The validation split was not measured: run `hydra-node job evaluate {trained.job_id} --validation`."
-    lines = [f"- {line}" for line in describe_stages(metrics)]
+    checkpoint = str(trained.checkpoint)
+    lines = [f"- {line}" for line in describe_results(trained.curve, checkpoint)]
     if isinstance(recipe, TransformersRecipe):
         lines.append(_METRIC_NOTES.get(recipe.task.traits.label_kind, ""))
     elif isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
         lines.append(_METRIC_NOTES["number"])
-    return "\n".join(lines).strip()
+    if trained.is_own:
+        lines.append("- A checkpoint that was chosen on these samples scores a little better on them than on new ones.")
+    return "\n".join([*filter(None, lines), "", markdown_table(trained.curve, checkpoint)])
 
 
 def _usage(recipe: Recipe) -> str:
@@ -167,7 +169,6 @@ def render_card(
     trained: TrainedModel,
     recipe: Recipe,
     data_license: str,
-    metrics: Metrics,
     *,
     has_8_bits: bool = False,
     test_results: str = "",
@@ -188,6 +189,7 @@ def render_card(
         "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
         "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
         + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
+        "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
         "Training samples balanced by": ", ".join(origin.balanced_by),
         "Optimizer": f"{spec.optimizer.name}, learning rate {spec.optimizer.lr:g}",
         "Program CID (graphs and initial weights)": spec.program,
@@ -202,7 +204,7 @@ def render_card(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
-        metrics=_metrics_section(trained, recipe, metrics),
+        metrics=_metrics_section(trained, recipe),
         test_results=test_results,
         verification=_describe_verification(trained),
         usage=_usage(recipe),

@@ -15,6 +15,7 @@ from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
+from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.preview import Preview
@@ -150,6 +151,8 @@ def plan(
         samples = open_samples(ipfs, program)
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)
+        if request.early_stopping and not len(validation):
+            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="pass --validation-split 0.2")
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         speed = profiler.measure(model, train)

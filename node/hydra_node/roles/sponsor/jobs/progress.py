@@ -41,13 +41,15 @@ class JobProgress:
         if error > max(MIN_REVISION_SECONDS, TOLERANCE * remaining):
             self._end = timestamp + remaining
 
-    def describe(self, phase: Phase, pay_at: int | None) -> str:
+    def describe(self, phase: Phase, pay_at: int | None, loss: float | None = None) -> str:
         """Return one line. `pay_at` is the chain time at which the closing result becomes final, once there is one."""
         if not self._done or phase.label == UNDER_APPEAL:
             return str(phase)
         count = f"{self._done * self.inner_steps:,} of {self.steps * self.inner_steps:,} steps done"
         if pay_at:
-            return f"{count}; pay and model are released at {format_timestamp(pay_at)}"
+            return f"{count}; pay and refund are released at {format_timestamp(pay_at)}"
+        if loss is not None:
+            count += f", loss {loss:.4f}"
         if self._done == self.steps:
             return f"{count}; validators are confirming the pay"
         if self._end and phase.label == TRAINING:

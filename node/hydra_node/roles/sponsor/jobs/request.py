@@ -50,8 +50,9 @@ class JobRequest(Options):
     """
 
     model: Annotated["str | Path | nn.Module", COMMON]
-    """Hub name or folder, or "mlp" or "cnn" from scratch.
+    """Hub name, folder, job:N, or "mlp" or "cnn" from scratch.
 
+    "job:3" continues from the best checkpoint of job 3, and "job:3@1200" from its checkpoint after 1,200 steps.
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
     parameters that do not require grad stay frozen. Seed its initialization, or a repeated request opens a second job.
     """
@@ -84,6 +85,8 @@ class JobRequest(Options):
     """License of the data, such as CC0-1.0."""
     training: TrainingOptions = field(default_factory=TrainingOptions)
     """Epochs, batch size, LoRA and the like."""
+    early_stopping: bool = False
+    """Stop once three checkpoints in a row do no better on the validation split. A paid job is then canceled."""
     trainers: Annotated[Sequence[str], Flag("--trainer")] = ()
     """Addresses or wallet names of the only trainers that may join. The list is public and final. Default: anyone."""
     links: Literal["home", "lan"] | None = None
@@ -104,6 +107,13 @@ class JobRequest(Options):
             raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         if self.group_by and self.test is None:
             raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
+        if self.early_stopping and self.training.validation_split == 0:
+            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="remove --validation-split")
+        if self.early_stopping and self.training.balance_by:
+            raise InvalidOptionError(
+                "--early-stopping would judge by the validation split, which --balance-by does not balance",
+                remedy="remove one of them",
+            )
         self._check_model_fits()
 
     def _check_model_fits(self) -> None:

@@ -25,6 +25,7 @@ from hydra_node.roles.sponsor.jobs.links import MAX_STEP_SECONDS, SEAT_TOLERANCE
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE, JobPlan
 from hydra_node.roles.sponsor.jobs.price import Quote, quote
 from hydra_node.roles.sponsor.jobs.request import JobRequest
+from hydra_node.roles.sponsor.jobs.validation.curve import PATIENCE
 from hydra_node.system.terminal import pluralize
 
 
@@ -59,6 +60,12 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     lines = _describe_training(plan, "all rows become public")
     lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
     lines |= _describe_terms(plan.spec, price, client.currency)
+    if request.early_stopping:
+        notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
+        lines["stopping"] = (
+            f"this machine cancels the job after {PATIENCE} checkpoints without improvement; all certified work is "
+            f"paid, and the refund waits for a notice of {notice} and for appeals"
+        )
     return _show(
         plan,
         lines | describe_trust(plan.spec, plan.trainers),

@@ -1,31 +1,54 @@
-"""The result of a job: its trained parameters, and what is known about how they were checked."""
+"""The result of a job: which checkpoint it is, and what is known about how it was checked."""
 
 import asyncio
 import logging
+from collections.abc import Collection
+from dataclasses import replace
+from pathlib import Path
 from typing import NamedTuple
 
-from hydra_node.chain.bindings.events import TrainingOpened
+from hydra_node.chain.bindings.events import Accused, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.compute.engine import profiler
-from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.evaluate import checkpoint_buffers, read_checkpoint
 from hydra_node.compute.engine.program import Program
+from hydra_node.compute.inputs import open_program
 from hydra_node.compute.optim.optimizers import Vector
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
-from hydra_node.protocol.jobs.job import audit_warnings, checkpoint_limit, load_spec, pin_model
+from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
+from hydra_node.roles.sponsor.jobs.evaluate.records import load_own_job
+from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
+from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
+from hydra_node.system.terminal import pluralize
 
 _log = logging.getLogger(__name__)
 
+NOT_FINAL = "this model is not final: the job is not settled, so an audit or an appeal may still find a false step"
+NEVER_FINAL = "this model is not final: the job has ended, but no result is available that confirms its steps"
+
 
 class TrainedModel(NamedTuple):
-    """A finished job's spec, the CID of its trained parameters, the audit's warnings and its certificates.
+    """One checkpoint of a run.
 
-    `job_id` is None after a local run. `is_own` says that this process has planned the job, and so already trusts its
-    base model.
+    Attributes:
+        job_id: The job's number, or None after a local run.
+        spec: What was trained.
+        checkpoint: The CID of the parameters.
+        warnings: Reasons to doubt the model.
+        certifications: The certificates of the job's steps.
+        is_own: Whether this machine has planned the job, and so already trusts its base model and its chat template.
+        assurance: What protects the model from a false update.
+        step: The number of optimizer steps that led to it.
+        is_final: Whether nobody can contest these steps any more.
+        curve: What this machine has measured of the run.
     """
 
     job_id: int | None
@@ -35,20 +58,117 @@ class TrainedModel(NamedTuple):
     certifications: tuple[Certification, ...] = ()
     is_own: bool = False
     assurance: Assurance = Assurance.NONE
+    step: int = 0
+    is_final: bool = True
+    curve: ValidationCurve = ValidationCurve()
+
+    @property
+    def metrics(self) -> Metrics:
+        """The validation results of the untrained model and of this one. Empty unless it was measured."""
+        point = self.curve.point_of(str(self.checkpoint))
+        if point is None:
+            return {}
+        return {"before": self.curve.metrics_at(self.curve.points[0]), "after": self.curve.metrics_at(point)}
 
 
-async def find_model(client: ChainClient, ipfs: IpfsClient, job_id: int) -> TrainedModel:
-    """Download and pin a job's model. Raises HydraError and the errors of `pin_model`."""
-    checkpoint = await pin_model(client, ipfs, job_id)
+async def find_model(
+    client: ChainClient, ipfs: IpfsClient, home: Path, job_id: int, step: int | None = None, *, measure: bool = False
+) -> TrainedModel:
+    """Return a job's best checkpoint if this machine has planned it, and otherwise the one that validators publish.
+
+    Args:
+        client: Reads the chain.
+        ipfs: Provides the job's files, and pins its published model.
+        home: Holds the kept checkpoints and the curve.
+        job_id: The job, which may still run.
+        step: The optimizer steps of another checkpoint to return.
+        measure: Whether to complete the curve first even for a running job, or for a stranger's.
+
+    Raises:
+        NoModelError: There is neither a kept checkpoint nor a published one.
+        InvalidOptionError: There is none at `step`.
+        StorageError: No peer provides a part of the job.
+    """
+    folder = await asyncio.to_thread(RunFolder.of_job, home, client, job_id)
+    try:
+        last = await pin_model(client, ipfs, job_id)
+        published = (head_of(client.history, job_id).step, last)
+    except (NoModelError, settlements.ResultUnavailableError):
+        if not folder.checkpoints.steps():
+            raise
+        published = None
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
-    document = await asyncio.to_thread(settlements.read, ipfs, settlements.settled_rounds(client.history, job_id)[-1])
-    warnings = audit_warnings(document, spec.steps)
+    own = load_own_job(home, spec.digest())
+
+    if measure or (own and published and step is None):
+        try:
+            await complete_curve(ipfs, spec, folder, own.baseline if own else None, published)
+        except (HydraError, OSError) as error:
+            if measure:
+                raise
+            _log.warning("job %d: taking the last checkpoint, since it cannot be compared: %s", job_id, error)
+            step = head_of(client.history, job_id).step * spec.inner_steps
+
+    curve = folder.curve()
+    available = {published[0]} if published else set()
+    available.update(folder.checkpoints.steps(), [0] if own else [])
+    step = choose_step(curve, {each * spec.inner_steps for each in available}, step)
+    if published and step == published[0] * spec.inner_steps:
+        checkpoint = published[1]
+    else:
+        checkpoint = await asyncio.to_thread(store_kept, ipfs, spec, folder, step)
+    trained = TrainedModel(job_id, spec, checkpoint, is_own=bool(own), step=step, is_final=bool(published), curve=curve)
+    return await asyncio.to_thread(_with_audit, client, ipfs, job_id, trained)
+
+
+def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int | None = None) -> int:
+    """Return the `wanted` one of the `available` optimizer steps, or else the best, or the latest if none is measured.
+
+    Raises:
+        InvalidOptionError: The wanted step is not available.
+    """
+    if wanted is not None:
+        if wanted not in available:
+            steps = ", ".join(map(str, sorted(available)))
+            raise InvalidOptionError(f"this machine has no checkpoint of step {wanted}", expected=f"one of {steps}")
+        return wanted
+    measured = replace(curve, points=tuple(point for point in curve.points if point.step in available))
+    if measured.best is None or not measured.points[-1].step:  # the untrained model must not win for lack of rivals
+        return max(available)
+    if curve.best and curve.best != measured.best and curve.best.step:
+        _log.warning("the best checkpoint, of step %d, has been deleted from this machine", curve.best.step)
+    return measured.best.step
+
+
+def store_kept(ipfs: IpfsClient, spec: TrainingSpec, folder: RunFolder, step: int) -> Cid:
+    """Put the kept parameters after `step` optimizer steps into the block store, and return their CID. Blocking."""
+    program = open_program(ipfs, spec)
+    exchanges = step // spec.inner_steps
+    parameters = folder.checkpoints.read_parameters(program, exchanges)
+    return ipfs.add(checkpoint_buffers(program, parameters, exchanges), pin=False)
+
+
+def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: TrainedModel) -> TrainedModel:
+    """Add what the chain and the latest final round say about the steps that led to a checkpoint. Blocking."""
+    history = client.history
+    spec = trained.spec
+    exchanges = trained.step // spec.inner_steps
+    head = head_of(history, job_id)
+    if trained.is_final:
+        result = settlements.read(ipfs, settlements.settled_rounds(history, job_id)[-1])
+        warnings = audit_warnings(result, spec, exchanges)
+        is_replayed = was_fully_replayed(spec, result) and exchanges <= result.steps
+    else:
+        warnings = (NEVER_FINAL if job_state(history, job_id).ended_at else NOT_FINAL,)
+        accusations = len(history.find(Accused, job_id=job_id))
+        if accusations:
+            warnings += (f"it may include false work, since the job has {pluralize(accusations, 'accusation')}",)
+        is_replayed = False
     for warning in warnings:
         _log.warning("job %d: %s", job_id, warning)
-    certifications = head_of(client.history, job_id).certifications[: document.segments]
-    (opened,) = client.history.find(TrainingOpened, job_id=job_id)
-    assurance = Assurance.of(is_fully_replayed=was_fully_replayed(spec, document), is_closed=bool(opened.trainers))
-    return TrainedModel(job_id, spec, checkpoint, warnings, certifications, assurance=assurance)
+    (opened,) = history.find(TrainingOpened, job_id=job_id)
+    assurance = Assurance.of(is_fully_replayed=is_replayed, is_closed=bool(opened.trainers))
+    return trained._replace(warnings=warnings, certifications=head.certifications, assurance=assurance)
 
 
 def was_fully_replayed(spec: TrainingSpec, result: settlements.SettlementDocument) -> bool:

@@ -1,4 +1,4 @@
-"""The test set that each job was given, and its model's latest results. All are private files, which no node serves."""
+"""The jobs that this machine has planned, their test sets and their results, in private files that no node serves."""
 
 import hashlib
 import logging
@@ -12,11 +12,9 @@ import msgspec
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import HydraError
+from hydra_node.models.preview import Preview
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
 from hydra_node.system import filesystem
-
-Metrics = dict[str, dict[str, float]]
-"""The `loss`, `samples` and any `accuracy` on the validation split, `before` and `after` training."""
 
 T = TypeVar("T")
 _log = logging.getLogger(__name__)
@@ -47,18 +45,26 @@ class _StoredHoldout:
         self.options = ReadOptions(**self.options)
 
 
+@dataclass(frozen=True)
+class OwnJob:
+    """What only the plan of a job knew: its `baseline`, and the number of its `validation_samples`."""
+
+    baseline: Preview | None
+    validation_samples: int
+
+
 def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:
     """Remember where a job's test set is. The spec identifies the job, which may have no number yet."""
     if isinstance(holdout.source, Frame):
         if holdout.source not in tuple(_frames):
             _frames.append(holdout.source)
         holdout = replace(holdout, source=replace(holdout.source, splits={}))
-    _save(_file(home, "test-sets", spec_hash), holdout)
+    save_record(_file(home, "test-sets", spec_hash), holdout)
 
 
 def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
     """Return what `save_holdout` has stored, if anything. A frame that this process does not hold has no splits."""
-    stored = _load(_file(home, "test-sets", spec_hash), _StoredHoldout)
+    stored = load_record(_file(home, "test-sets", spec_hash), _StoredHoldout)
     if stored is None:
         return None
     held = tuple(_frames)  # a copy, because another thread may add one
@@ -68,22 +74,22 @@ def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
 
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
     """Remember the outcome of the trained parameters with the CID `checkpoint`, in place of any earlier one."""
-    _save(_file(home, "outcomes", checkpoint.encode()), outcome)
+    save_record(_file(home, "outcomes", checkpoint.encode()), outcome)
 
 
 def load_outcome(home: Path, checkpoint: str) -> Outcome | None:
     """Return what `save_outcome` has stored, if anything."""
-    return _load(_file(home, "outcomes", checkpoint.encode()), Outcome)
+    return load_record(_file(home, "outcomes", checkpoint.encode()), Outcome)
 
 
-def save_metrics(home: Path, checkpoint: str, metrics: Metrics) -> None:
-    """Remember the validation metrics of the trained parameters with the CID `checkpoint`."""
-    _save(_file(home, "metrics", checkpoint.encode()), metrics)
+def save_own_job(home: Path, spec_hash: bytes, own: OwnJob) -> None:
+    """Remember that this machine has planned the job with this spec."""
+    save_record(_file(home, "own-jobs", spec_hash), own)
 
 
-def load_metrics(home: Path, checkpoint: str) -> Metrics:
-    """Return the metrics that `save_metrics` has stored, or an empty mapping."""
-    return _load(_file(home, "metrics", checkpoint.encode()), Metrics) or {}
+def load_own_job(home: Path, spec_hash: bytes) -> OwnJob | None:
+    """Return what `save_own_job` has stored, or None for a job whose program this machine cannot vouch for."""
+    return load_record(_file(home, "own-jobs", spec_hash), OwnJob)
 
 
 def _file(home: Path, folder: str, key: bytes) -> Path:
@@ -91,12 +97,14 @@ def _file(home: Path, folder: str, key: bytes) -> Path:
     return home / folder / f"{hashlib.sha256(key).hexdigest()}.json"
 
 
-def _save(file: Path, record: Holdout | Outcome | Metrics) -> None:
+def save_record(file: Path, record: object) -> None:
+    """Write a value atomically, as private JSON."""
     filesystem.private_directory(file.parent)
     filesystem.write_private(file, msgspec.json.encode(record))
 
 
-def _load(file: Path, kind: type[T]) -> T | None:
+def load_record(file: Path, kind: type[T]) -> T | None:
+    """Read what `save_record` has written, or None if the file is missing or damaged."""
     try:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)
     except FileNotFoundError:

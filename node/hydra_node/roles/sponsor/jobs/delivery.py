@@ -1,0 +1,68 @@
+"""Give a waiting sponsor its model as soon as the best checkpoint is known, long before appeals have ended."""
+
+import asyncio
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from hydra_node.errors import HydraError
+from hydra_node.events import Busy, Listener, ModelExported, Note
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.roles.sponsor.jobs import evaluation, export
+from hydra_node.roles.sponsor.jobs.evaluate import records
+from hydra_node.roles.sponsor.jobs.trained_model import find_model
+from hydra_node.session.session import Session
+
+
+@dataclass
+class ModelDelivery:
+    """Evaluates a job on its test set, if it has one, and saves its model as `out`, if that is given.
+
+    A checkpoint that has results is evaluated again only if the sponsor `has_new_test`.
+    """
+
+    session: Session
+    out: Path | None = None
+    has_new_test: bool = False
+    is_done: bool = field(default=False, init=False)
+    _exported: ModelExported | None = field(default=None, init=False)
+    _card: bytes | None = field(default=None, init=False)
+
+    async def deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+        """Evaluate first, so that the card has the results. Raises like `find_model`."""
+        session = self.session
+        self.is_done = True
+        holdout = await asyncio.to_thread(evaluation.remembered, session, number)
+        if not (holdout or self.out):
+            return
+        report(Busy("waiting for the model"))
+        trained = await find_model(session.reader, ipfs, session.config.home, number)
+        is_evaluated = records.load_outcome(session.config.home, str(trained.checkpoint)) is not None
+        if holdout and (self.has_new_test or not is_evaluated):
+            await evaluation.evaluate_as_requested(session, ipfs, trained, holdout, report)
+        if self.out:
+            self._exported = await export.export_found(session, ipfs, trained, self.out, report)
+            self._card = _read_card(self.out)
+            if not trained.is_final:
+                report(Note("you can use the model now; this command stays only for the settlement and the refund"))
+
+    async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+        """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""
+        if not self.is_done:
+            await self.deliver(ipfs, number, report)
+            return
+        if not self.out or not self._exported or self._exported.is_final:
+            return
+        home = self.session.config.home
+        try:
+            trained = await find_model(self.session.reader, ipfs, home, number, self._exported.step)
+            is_untouched = self._card and self._card == _read_card(self.out)  # its owner may have edited or moved it
+            if is_untouched and str(trained.checkpoint) == self._exported.cid:
+                await asyncio.to_thread(export.rewrite_card, home, ipfs, trained, self.out)
+                report(Note(f"{self.out / export.CARD_FILE} now has the result of the audit"))
+        except (HydraError, OSError) as error:
+            report(Note(f"the card in {self.out} lacks the result of the audit: {error}"))
+
+
+def _read_card(out: Path) -> bytes | None:
+    file = out / export.CARD_FILE
+    return file.read_bytes() if file.is_file() else None

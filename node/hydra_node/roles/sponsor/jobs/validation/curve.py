@@ -1,0 +1,133 @@
+"""A run's results on its validation split, and the decisions that follow from them. The test set plays no part."""
+
+import math
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Self
+
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.models.preview import Preview
+
+MAX_INTERVALS = 10
+"""Into how many parts a run's checkpoints divide it."""
+MAX_SAMPLES = 10_000
+"""The most validation samples that are run."""
+PATIENCE = 3
+"""After how many checkpoints without an improvement early stopping ends a run."""
+_TRAINED_PER_MEASURED = 2  # samples. Measuring needs no backward pass, so it then takes about a sixth of the training
+
+Metrics = dict[str, dict[str, float]]
+"""The `step`, `loss`, `samples` and any `accuracy` or `rmse` on the validation split, `before` and `after` training."""
+
+
+class Criterion(StrEnum):
+    """What makes a checkpoint the best."""
+
+    ACCURACY = "accuracy"
+    """For one class per sample. The loss, which often rises while a classifier still improves, only breaks ties."""
+    LOSS = "loss"
+    """For every other task."""
+    LATEST = "latest"
+    """For a run with balanced groups. Its validation split is not balanced, and would favor the largest group."""
+
+
+@dataclass(frozen=True)
+class CurvePoint:
+    """The results of one checkpoint.
+
+    Attributes:
+        step: The number of optimizer steps that led to it.
+        checkpoint: The CID of its parameters.
+        loss: The mean loss per target, or None if that is not finite.
+        accuracy: The fraction of correct targets, if the task has one.
+        rmse: For a regression, the root mean squared error in the label's unit.
+    """
+
+    step: int
+    checkpoint: str
+    loss: float | None
+    accuracy: float | None = None
+    rmse: float | None = None
+
+
+@dataclass(frozen=True)
+class ValidationCurve:
+    """The results of a run's checkpoints on its held-out samples. `pandas.DataFrame(curve.points)` makes a table.
+
+    Attributes:
+        points: The checkpoints that were measured, by ascending step. Step 0 is the untrained model.
+        samples: How many samples were run.
+        criterion: What makes a checkpoint the `best`.
+        baseline: What a scikit-learn model achieved when the run was planned, if the task has such a model.
+    """
+
+    points: tuple[CurvePoint, ...] = ()
+    samples: int = 0
+    criterion: Criterion = Criterion.LOSS
+    baseline: Preview | None = None
+
+    @property
+    def best(self) -> CurvePoint | None:
+        """The point whose checkpoint an export takes, or None before the first."""
+        return min(self.points, key=self._rank, default=None)
+
+    @property
+    def has_plateaued(self) -> bool:
+        """Whether the last three checkpoints have improved neither the criterion nor the loss."""
+        # Step 0 does not count: a fitted start often gets worse at the peak learning rate before it gets better.
+        trained = [point for point in self.points if point.step]
+        earlier, recent = trained[:-PATIENCE], trained[-PATIENCE:]
+        if not earlier or self.criterion is Criterion.LATEST:
+            return False
+        has_lower_loss = min(map(_loss, recent)) < min(map(_loss, earlier))
+        has_fewer_errors = min(map(self._error_rate, recent)) < min(map(self._error_rate, earlier))
+        return not (has_lower_loss or has_fewer_errors)
+
+    def with_point(self, new: CurvePoint) -> Self:
+        """Return the curve with another point, which replaces any at the same step."""
+        by_step = {point.step: point for point in (*self.points, new)}
+        return replace(self, points=tuple(by_step[step] for step in sorted(by_step)))
+
+    def point_of(self, checkpoint: str) -> CurvePoint | None:
+        """Return the results of the parameters with this CID, if they were measured."""
+        return next((point for point in self.points if point.checkpoint == checkpoint), None)
+
+    def metrics_at(self, point: CurvePoint) -> dict[str, float]:
+        """Return a point's figures by name. A loss that is not finite is left out, since JSON cannot hold it."""
+        figures = {"step": point.step, "loss": point.loss, "accuracy": point.accuracy, "rmse": point.rmse}
+        return {name: value for name, value in figures.items() if value is not None} | {"samples": self.samples}
+
+    def _rank(self, point: CurvePoint) -> tuple[float, ...]:
+        if self.criterion is Criterion.LATEST:
+            return point.loss is None, -point.step
+        return point.loss is None, self._error_rate(point), _loss(point), -point.step
+
+    def _error_rate(self, point: CurvePoint) -> float:
+        return 1 - (point.accuracy or 0.0) if self.criterion is Criterion.ACCURACY else 0.0
+
+
+def _loss(point: CurvePoint) -> float:
+    return math.inf if point.loss is None else point.loss
+
+
+def checkpoint_spacing(spec: TrainingSpec, validation_samples: int, *, stops_early: bool) -> int:
+    """Return the all-reduce steps from one checkpoint to the next. Short runs get few, unless they may stop early."""
+    intervals = MAX_INTERVALS
+    if validation_samples and not stops_early:
+        measured = min(validation_samples, MAX_SAMPLES)
+        affordable = spec.steps * spec.global_batch // (_TRAINED_PER_MEASURED * measured)
+        intervals = max(1, min(MAX_INTERVALS, affordable))
+    return math.ceil(spec.steps / intervals)
+
+
+def steps_to_drop(kept: Collection[int], protected: Collection[int], capacity: int) -> list[int]:
+    """Return the checkpoints to delete so that `capacity` remain, evenly spread. The `protected` and the last stay."""
+    remaining = sorted(kept)
+    while len(remaining) > capacity:
+        neighbors = zip([0, *remaining], remaining, remaining[1:], strict=False)
+        gaps = {step: after - before for before, step, after in neighbors if step not in protected}
+        if not gaps:
+            break
+        remaining.remove(min(gaps, key=gaps.__getitem__))
+    return sorted(set(kept) - set(remaining))

@@ -1,0 +1,104 @@
+"""What the sponsor's machine keeps of one run: its checkpoints, its curve, and whether it should stop early.
+
+A command and the background node may both follow a job, and either may be killed. So all of their state is here.
+"""
+
+import asyncio
+import contextlib
+import shutil
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Self
+
+from filelock import FileLock, Timeout
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.protocol.jobs.estimate import checkpoint_bytes
+from hydra_node.roles.sponsor.jobs.evaluate.records import load_record, save_record
+from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, steps_to_drop
+from hydra_node.runner.checkpoints import KeptCheckpoints
+from hydra_node.system import filesystem
+
+MAX_CHECKPOINT_BYTES = 2 * 10**9  # for one job
+MAX_CHECKPOINTS = 16
+MIN_CHECKPOINTS = 2  # the best and the latest
+FREE_DISK_SHARE = 0.1
+_LOCK_POLL_SECONDS = 0.1
+
+
+class Chore(StrEnum):
+    """Work on a run that only one process may do at a time."""
+
+    FETCHING = auto()
+    MEASURING = auto()
+    STOPPING = auto()
+
+
+@dataclass(frozen=True)
+class RunFolder:
+    """The folder that holds a run's `checkpoints`. It is created by the first write."""
+
+    checkpoints: KeptCheckpoints
+
+    @classmethod
+    def of_job(cls, home: Path, client: ChainClient, number: int) -> Self:
+        """Return the folder of a paid job. Blocking."""
+        return cls(KeptCheckpoints.of_job(home, client, number))
+
+    def curve(self) -> ValidationCurve:
+        """Return what has been measured so far."""
+        return load_record(self._file("curve.json"), ValidationCurve) or ValidationCurve()
+
+    def save_curve(self, curve: ValidationCurve) -> None:
+        save_record(self._file("curve.json"), curve)
+
+    def stops_early(self) -> bool:
+        """Return whether the sponsor has asked to cancel the job once it no longer improves."""
+        return bool(load_record(self._file("early-stopping.json"), bool))
+
+    def set_early_stopping(self, is_wanted: bool) -> None:
+        save_record(self._file("early-stopping.json"), is_wanted)
+
+    def unmeasured(self, spec: TrainingSpec) -> list[int]:
+        """Return the all-reduce steps of the checkpoints that the curve lacks, with step 0, in ascending order."""
+        if not spec.validation_split:
+            return []
+        measured = {point.step // spec.inner_steps for point in self.curve().points}
+        return [step for step in (0, *self.checkpoints.steps()) if step not in measured]
+
+    def capacity(self, spec: TrainingSpec) -> int:
+        """Return how many checkpoints may be kept. The folder must exist."""
+        free = shutil.disk_usage(self.checkpoints.folder).free
+        fitting = int(min(MAX_CHECKPOINT_BYTES, FREE_DISK_SHARE * free) // checkpoint_bytes(spec))
+        return max(MIN_CHECKPOINTS, min(fitting, MAX_CHECKPOINTS))
+
+    def prune(self, spec: TrainingSpec, capacity: int) -> None:
+        """Delete checkpoints beyond `capacity`, but never the latest, the best, or one that may yet be the best."""
+        kept = self.checkpoints.steps()
+        protected = self.unmeasured(spec)
+        best = self.curve().best  # read last, in case another process has just measured one of those
+        if best:
+            protected.append(best.step // spec.inner_steps)
+        for step in steps_to_drop(kept, protected, capacity):
+            self.checkpoints.delete(step)
+
+    @contextlib.asynccontextmanager
+    async def turn(self, chore: Chore) -> AsyncIterator[None]:
+        """Wait until nobody else does a chore. The system releases the turn of a process that is killed."""
+        filesystem.private_directory(self.checkpoints.folder)
+        lock = FileLock(self._file(f"{chore}.lock"))
+        while not lock.is_locked:
+            try:
+                lock.acquire(blocking=False)
+            except Timeout:
+                await asyncio.sleep(_LOCK_POLL_SECONDS)
+        try:
+            yield
+        finally:
+            lock.release()
+
+    def _file(self, name: str) -> Path:
+        return self.checkpoints.folder / name

@@ -1,0 +1,148 @@
+"""Keep and measure the checkpoints of this machine's own job while it runs, and on request stop it early.
+
+Nobody else waits for any of this. If it fails or the machine is off, the curve merely has fewer points.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Self
+
+from hydra_node.chain.bindings.events import RoundOpened
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import job_state, opening
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Notice, Topic
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.tasks import race
+from hydra_node.protocol.jobs.head import Head, head_of
+from hydra_node.protocol.jobs.job import load_spec
+from hydra_node.protocol.jobs.pace import segment_steps
+from hydra_node.roles.sponsor.jobs.evaluate.records import OwnJob, load_own_job
+from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, checkpoint_spacing
+from hydra_node.roles.sponsor.jobs.validation.fetching import CheckpointFetcher
+from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
+
+POLL_SECONDS = 0.4
+MAX_RETRY_SECONDS = 60.0
+QUIET_FAILURES = 3  # in a row: a validator may just have replaced the state that was asked for
+
+_log = logging.getLogger(__name__)
+
+
+def should_cancel(curve: ValidationCurve, head: Head, *, steps: int, segment: int) -> bool:
+    """Return whether early stopping should cancel a job of `steps` steps, which are certified `segment` at a time."""
+    # Trainers work ahead of the head. If that reaches the end, the notice would delay the refund and save nothing.
+    return curve.has_plateaued and head.step_limit(segment) < steps
+
+
+@dataclass(frozen=True)
+class CurveTracker:
+    """Follows job `number`, whose `segment` has so many steps. Its caller must keep refreshing the chain's history."""
+
+    client: ChainClient
+    host: Host
+    number: int
+    spec: TrainingSpec
+    segment: int
+    own: OwnJob
+    folder: RunFolder
+
+    @classmethod
+    def of(cls, client: ChainClient, host: Host, home: Path, number: int) -> Self | None:
+        """Return a tracker, unless the job has ended or another machine has planned it. Blocking."""
+        client.history.refresh()
+        # A stranger's program is never run unasked.
+        own = load_own_job(home, opening(client.history, number).terms.spec_hash)
+        if own is None or job_state(client.history, number).ended_at:
+            return None
+        spec, terms = load_spec(client, host.ipfs, number)
+        return cls(client, host, number, spec, segment_steps(spec, terms), own, RunFolder.of_job(home, client, number))
+
+    async def run(self, report: Listener) -> None:
+        """Work until the job has ended. Failures are reported, and the work is tried again."""
+        await race(
+            self._repeat(self._fetch, "keep a checkpoint", report),
+            self._repeat(self._measure, "measure a checkpoint", report),
+            self._repeat(self._stop_if_due, "stop early", report),
+        )
+
+    @property
+    def has_stopped_early(self) -> bool:
+        """Whether the job was canceled as its sponsor had asked, since it no longer improved."""
+        is_canceled = bool(job_state(self.client.history, self.number).canceled_at)
+        return is_canceled and self.folder.stops_early() and self.folder.curve().has_plateaued
+
+    @property
+    def knows_best(self) -> bool:
+        """Whether no better checkpoint is expected, although the job may not be settled for a long time."""
+        head = head_of(self.client.history, self.number)
+        is_closing = self.client.history.find(RoundOpened, job_id=self.number, closing=True)
+        has_last = head.step in self.folder.checkpoints.steps() and (head.step == self.spec.steps or bool(is_closing))
+        return (has_last or self.has_stopped_early) and not self.folder.unmeasured(self.spec)
+
+    async def _repeat(self, chore: Callable[[], Awaitable[None]], purpose: str, report: Listener) -> None:
+        failures = 0
+        pause = POLL_SECONDS
+        retry_at = 0.0
+        while not job_state(self.client.history, self.number).ended_at:
+            try:
+                if time.monotonic() >= retry_at:
+                    await chore()
+                    failures, pause = 0, POLL_SECONDS
+            except (HydraError, OSError, MemoryError) as error:
+                _log.debug("job %d: failed to %s", self.number, purpose, exc_info=True)
+                failures += 1
+                if failures == QUIET_FAILURES + 1:
+                    text = f"warning: job {self.number} goes on, but this machine cannot {purpose} now: {error}"
+                    report(Notice(text, Topic.NOT_EVALUATED, job=self.number))
+                retry_at = time.monotonic() + pause
+                pause = min(2 * pause, MAX_RETRY_SECONDS)
+            await asyncio.sleep(POLL_SECONDS)
+
+    @cached_property
+    def _fetcher(self) -> CheckpointFetcher:
+        return CheckpointFetcher(self.client, self.host, self.number, self.spec, self.folder.checkpoints)
+
+    async def _fetch(self) -> None:
+        folder = self.folder
+        async with folder.turn(Chore.FETCHING):
+            capacity = folder.capacity(self.spec)
+            await asyncio.to_thread(folder.prune, self.spec, capacity)
+            if len(folder.checkpoints.steps()) > capacity:
+                return  # measuring has fallen behind
+            history = self.client.history
+            head = head_of(history, self.number, final=True)  # no reorganization can replace these steps
+            is_closing = history.find(RoundOpened, job_id=self.number, closing=True)
+            is_over = head.step == self.spec.steps or bool(is_closing or job_state(history, self.number).canceled_at)
+            spacing = checkpoint_spacing(self.spec, self.own.validation_samples, stops_early=folder.stops_early())
+            if not await self._fetcher.fetch_next(head, spacing, is_over=is_over):
+                raise HydraError("no validator has delivered it", remedy="check this machine's connection")
+
+    async def _measure(self) -> None:
+        await complete_curve(self.host.ipfs, self.spec, self.folder, self.own.baseline)
+
+    async def _stop_if_due(self) -> None:
+        history = self.client.history
+        if not self.folder.stops_early() or job_state(history, self.number).canceled_at:
+            return
+        head = head_of(history, self.number)
+        if should_cancel(self.folder.curve(), head, steps=self.spec.steps, segment=self.segment):
+            async with self.folder.turn(Chore.STOPPING):
+                await asyncio.to_thread(self._cancel)
+
+    def _cancel(self) -> None:
+        client = self.client
+        job = client.escrow.job(self.number)
+        if job.canceled_at or job.ended_at:  # another process was faster
+            return
+        if client.sender is None or client.address != job.sponsor:
+            remedy = f"with that wallet, run: hydra-node job cancel {self.number}"
+            raise HydraError("the sponsor's wallet is not unlocked here", remedy=remedy)
+        client.settlements.cancel(self.number)
