@@ -59,6 +59,7 @@ nav:
       - how-to/run-a-gateway.md
       - how-to/train-locally.md
       - how-to/fine-tune.md
+      - how-to/watch-training.md
       - how-to/python.md
       - how-to/custom-model.md
       - how-to/sponsor-a-job.md

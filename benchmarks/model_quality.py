@@ -54,6 +54,8 @@ from hydra_node.roles.sponsor.jobs.inputs import JobInputs
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
+from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, checkpoint_spacing
+from hydra_node.roles.sponsor.jobs.validation.scoring import CheckpointScorer
 
 MODE = result.Mode.PAID
 VOLUNTEERS = 16
@@ -163,15 +165,22 @@ class Trial:
         model = build_model_within_memory(program)
         steps = lockstep_swarm.train(model, train, min(volunteers, spec.seats))
         milestones = {math.ceil(spec.steps * part / EVALUATIONS) for part in range(EVALUATIONS + 1)}
-        costs, curve = [], {}
+        spacing = checkpoint_spacing(spec, len(validation), stops_early=False)
+        scorer = CheckpointScorer.of(self.ipfs, model)
+        checkpoints = ValidationCurve()
+        costs, curve, exported = [], {}, model.vector()
         for done in range((max_steps or spec.steps) + 1):
             if done:
                 costs.append(next(steps))
+            if not max_steps and (done % spacing == 0 or done == spec.steps):
+                checkpoints = scorer.extend(checkpoints, model.vector(), done)
+                if checkpoints.best == checkpoints.points[-1]:
+                    exported = model.vector()
             if done in milestones and not max_steps:
                 if self.arguments.speedup:
                     curve[done] = evaluate_model(model, validation).accuracy
                 print(f"  step {done} of {spec.steps}", curve.get(done, ""), flush=True)
-        return Run(planned, model.vector(), costs, curve)
+        return Run(planned, exported, costs, curve)
 
     def _score(self, planned: JobPlan, parameters: Vector | None) -> tuple[str, float]:
         """Return the name and the value of the test metric, at the initial weights if there are no `parameters`."""

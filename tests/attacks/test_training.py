@@ -31,6 +31,7 @@ from hydra_validator.audit.replayer import Replayer
 from tests.attacks.accounts import close_accounts, first_false_step
 from tests.support.chain.committee import begin_training, form_committee, make_move
 from tests.support.training.cheats import Cheat
+from tests.support.training.programs import digits_spec
 from tests.support.validator.audited_job import FEE, RATE, STAKE, Seat, audited_job
 from tests.support.validator.bad_voters import DeadEvidence, Lazy
 from tests.support.validator.coalition import coalition
@@ -102,7 +103,8 @@ async def test_a_wrong_bit_that_is_found_in_the_closing_round_voids_no_pay(
     else:
         outcome("a wrong bit is certified, and an outsider accuses it in the closing round", **accounts.row())
     assert (accounts.gain("ann"), accounts.gain("mole"), accounts.gain(accuser)) == (0, -STAKE, REWARD)
-    assert accounts.document.false_steps == (state.step,) and "false steps" in audit_warnings(accounts.document, 8)[0]
+    assert accounts.document.false_steps == (state.step,)
+    assert "false steps" in audit_warnings(accounts.document, digits_spec(steps=8), 8)[0]
 
 
 async def test_a_flood_of_accusations_burns_its_bonds_and_shields_nobody(world: World, outcome: Outcome) -> None:

@@ -57,7 +57,7 @@ class KeptCheckpoints:
         return TrainState.from_bytes(program, np.fromfile(self.path(step), np.uint8).data, threads)
 
     def read_parameters(self, program: ProgramLayout, step: int) -> Vector:
-        """Return the trainable weights after `step` steps, which may be 0. Raises InvalidStateError if they are lost."""
+        """Return the trainable weights after `step` steps, which may be 0. Raises InvalidStateError if damaged."""
         from hydra_node.compute.engine.state import InvalidStateError
 
         if step == 0:

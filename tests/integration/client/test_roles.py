@@ -171,7 +171,7 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
     assert questions[-1].startswith("Publish the data 'campaign:1', the DataFrame at index 1 and")
     assert any(isinstance(event, events.Evaluated) for event in seen)
     assert sponsor.evaluate(job) == sponsor.evaluate(job, test=table[600:700])
-    assert not job.export(tmp_path / "unmeasured").metrics
+    assert any(isinstance(event, events.Validated) for event in seen) and job.curve().baseline
     metrics = job.measure()
     assert metrics["after"]["accuracy"] > 0.5
     assert job.export(tmp_path / "model").metrics == metrics

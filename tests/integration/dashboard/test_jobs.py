@@ -15,7 +15,6 @@ from hydra_node.dashboard.exports import Exporter
 from hydra_node.dashboard.server import Dashboard
 from hydra_node.protocol.jobs.job import NoModelError
 from hydra_node.roles.sponsor.jobs import export, trained_model
-from hydra_node.roles.sponsor.jobs.evaluate import validation
 from tests.unit.dashboard.test_pages import snapshot
 
 
@@ -41,11 +40,10 @@ def write_folder(_ipfs: object, _model: object, folder: Path, *_results: object)
 async def test_a_failed_export_is_explained_and_a_download_needs_no_metrics(
     http: aiohttp.ClientSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        trained_model, "find_model", AsyncMock(side_effect=[NoModelError("too early"), MagicMock(warnings=())])
-    )
+    unmeasured = MagicMock(warnings=(), step=10, is_final=True, metrics={})
+    findings = [NoModelError("too early"), unmeasured, OSError("no room")]
+    monkeypatch.setattr(trained_model, "find_model", AsyncMock(side_effect=findings))
     monkeypatch.setattr(export, "write_folder", write_folder)
-    monkeypatch.setattr(validation, "measure", MagicMock(side_effect=OSError("no room")))
     async with asyncio.timeout(60):
         for awaited in (b"too early", b"not measured: no room"):
             assert (await http.get("/jobs/1/model.zip")).status == 400

@@ -28,8 +28,10 @@ from hydra_node.dashboard.timeline import SegmentSummary
 from hydra_node.dashboard.training import _read_spec
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
+from hydra_node.models.preview import Preview, PreviewMetric
 from hydra_node.protocol.curves import StepMetrics
 from hydra_node.protocol.jobs.head import Certification
+from hydra_node.roles.sponsor.jobs.validation.curve import CurvePoint, ValidationCurve
 from hydra_node.web.cache import DocumentCache, Loaded
 from tests.support.events import make_event
 from tests.unit.dashboard import test_pages
@@ -96,17 +98,26 @@ def test_a_titled_job_with_local_steps_and_no_accuracy() -> None:
         local={"steps": 5},
         audit_rate=1,
     )
+    points = (CurvePoint(0, "a", 0.75, rmse=9), CurvePoint(10, "b", 0.25, rmse=5), CurvePoint(20, "c", None))
+    curve = ValidationCurve(points, 50, baseline=Preview(PreviewMetric.RMSE, 9, 6, "boosting", 450, 50))
     segment = SegmentSummary(4, [StepMetrics(3, 500_000)], [])
     seen = snapshot(
         certified(4, 200),
-        evaluation_of=lambda _: {"before": {"loss": 0.75}, "after": {"loss": float("nan")}},
+        curve_of=lambda _: curve,
         load=lambda read, *_: Loaded(spec if read is _read_spec else segment),
         projection=Projection({1: test_pages.job(Kind.TRAINING, validator_fee=7)}, trainings={1: TRAINING}),
     )
     for page in (pages.job_page(seen, 1), pages.overview(seen)["jobs"][0]):
         assert page["title"] == "House prices"
         assert (page["progress"]["certified"], page["progress"]["steps"]) == (20, 40)
-        assert page["curves"] == {"loss": [(20, 0.5)], "validation_loss": [(0, 0.75)], "validation_accuracy": []}
+        assert page["curves"] == {
+            "loss": [(20, 0.5)],
+            "validation_loss": [(0, 0.75), (10, 0.25)],
+            "validation_accuracy": [],
+            "validation_rmse": [(0, 9), (10, 5)],
+        }
+        best = page["validation"]
+        assert (best["metric"], best["value"], best["step"], best["baseline"]["value"]) == ("rmse", 5, 10, 6)
         assert page["spent_wei"] == str(4 * 10 + 7)
 
 

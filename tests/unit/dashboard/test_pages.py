@@ -24,6 +24,7 @@ from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
 from hydra_node.dashboard.view import ChainView
+from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve
 from hydra_node.web.cache import Loaded
 from tests.support.events import FakeHistory, make_event
 
@@ -62,7 +63,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
         "load": lambda *_: Loaded(),
         "wallets": {ADA: "ada"},
     }
-    return ChainView(**values | {"evaluation_of": lambda _: {}, "outcome_of": lambda _: None} | fields)
+    return ChainView(**values | {"curve_of": lambda _: ValidationCurve(), "outcome_of": lambda _: None} | fields)
 
 
 @pytest.mark.parametrize(

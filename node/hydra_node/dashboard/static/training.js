@@ -76,7 +76,13 @@ export function curves({ curves: all, validation, progress: { steps } }) {
   const figures = [
     linePlot({ id: "loss-table", title: "Loss", steps, lines: losses, format: short }),
     linePlot({ id: "accuracy-table", title: "Accuracy", steps, lines: besideBaseline("accuracy"), format: percent }),
-    linePlot({ id: "error-table", title: "Root mean squared error", steps, lines: besideBaseline("rmse"), format: short }),
+    linePlot({
+      id: "error-table",
+      title: "Root mean squared error",
+      steps,
+      lines: besideBaseline("rmse"),
+      format: short,
+    }),
   ].filter(Boolean);
   if (!figures.length) return panel("Loss", nothing("Curves appear once validators have certified the first steps."));
   return h("div", { class: "columns" }, figures);

@@ -18,7 +18,7 @@ from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs import export, trained_model
-from hydra_node.roles.sponsor.jobs.evaluate import validation
+from tests.support.training.validation import measured
 
 RANDOM = np.random.default_rng(0)
 X = RANDOM.normal(size=(40, 3))
@@ -104,7 +104,7 @@ def test_the_export_loads_into_the_sponsors_module(ipfs, tmp_path):
     )
     export.write_folder(ipfs, trained, tmp_path / "out")
     assert "job evaluate 1 --validation" in (tmp_path / "out" / "README.md").read_text()
-    metrics = validation.measure(ipfs, trained)
+    metrics = measured(ipfs, trained).metrics
     assert metrics["after"]["loss"] < metrics["before"]["loss"] and "accuracy" not in metrics["after"]
     loaded = build()  # with other random weights, also in its frozen layer
     load_model(loaded, tmp_path / "out" / "model.safetensors")

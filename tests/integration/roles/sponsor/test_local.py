@@ -171,10 +171,11 @@ def test_a_paid_job_with_one_trainer_ends_at_the_same_digest(home: Path, hydra: 
         started(home, "run", "--wallet", "vera", module="hydra_validator"),
         started(home, "stake-and-train", "--wallet", "tom", "--stake", "300", "--follow"),
     ):
-        for name, request in (("synchronous", table), ("quantized", quantized)):
+        for name, each in (("synchronous", table), ("quantized", quantized)):
+            request = replace(each, training=replace(each.training, validation_split=0))  # both export the last step
             local = newcomer.train_locally(request, tmp_path / f"local-{name}.safetensors")
             job = sponsor.create_job(
-                replace(request, reward=50, training=replace(table.training, min_trainers=1)), wait=True
+                replace(request, reward=50, training=replace(request.training, min_trainers=1)), wait=True
             )
             paid = job.export(tmp_path / f"paid-{name}.safetensors")
             assert Path(paid.file).read_bytes() == Path(local.file).read_bytes()
@@ -208,4 +209,4 @@ def test_a_diverged_run_does_not_pass_for_a_success(newcomer, seen, tmp_path):
     with pytest.raises(HydraError, match="diverged"):
         newcomer.train_locally(request, tmp_path / "out")
     newcomer.train_locally(replace(request, training=TrainingOptions(steps=3, lr=10)), tmp_path / "out")
-    assert any("did not lower the validation loss" in each.message for each in seen)
+    assert any("no checkpoint beats the start" in each.message for each in seen)

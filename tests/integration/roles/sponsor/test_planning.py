@@ -32,12 +32,12 @@ from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs import estimate
 from hydra_node.roles.sponsor.jobs import export, trained_model
-from hydra_node.roles.sponsor.jobs.evaluate import validation
 from hydra_node.runner import disk
 from tests.support.ipfs.datasets import entry_of
 from tests.support.sandbox import CONFIG_BOMB
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 from tests.support.training.programs import MemoryFile
+from tests.support.training.validation import measured
 
 pytestmark = pytest.mark.slow
 
@@ -141,9 +141,10 @@ def decoded(ipfs, spec, folder: Path) -> list[tuple[str, str]]:
 def test_exported_model_has_the_trained_loss_in_plain_transformers(ipfs, draft, tmp_path, kind, data, options):
     spec = draft(kind, data, steps=10, lr=0.02, **options)
     trained, loss = train(ipfs, spec)
-    metrics = validation.measure(ipfs, trained)
-    export.write_folder(ipfs, trained, tmp_path / "out", metrics=metrics)
-    assert loss < initial_loss(ipfs, spec) and metrics["after"] != metrics["before"]
+    trained = measured(ipfs, trained)
+    metrics = trained.metrics
+    export.write_folder(ipfs, trained, tmp_path / "out")
+    assert loss < initial_loss(ipfs, spec) and metrics["after"]["loss"] != metrics["before"]["loss"]
     program = open_program(ipfs, spec)
     # Exact matrix products round their operands to 12 bits, so they differ from float32 by about 0.1%.
     assert plain_loss(tmp_path / "out", saving.read_recipe(program).task, data[1]) == pytest.approx(loss, rel=1e-2)

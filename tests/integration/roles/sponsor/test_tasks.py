@@ -22,10 +22,10 @@ from hydra_node.models.huggingface import base_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
 from hydra_node.roles.sponsor.jobs import export, trained_model
-from hydra_node.roles.sponsor.jobs.evaluate.validation import measure
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
+from tests.support.training.validation import measured
 
 # The task that each kind of data gets by default. A task that only `--task` selects needs no entry.
 ROWS: dict[Task, list[dict]] = {
@@ -129,7 +129,7 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
         1, spec, ipfs.add(b"".join(checkpoint_buffers(program, parameters, spec.steps)))
     )
     export.write_folder(ipfs, trained, out)
-    metrics = measure(ipfs, trained)
+    metrics = measured(ipfs, trained).metrics
 
     data = read_job(ipfs, spec, Outcome(1, [], {}), tmp_path / "initial")
     assert PlainModel(tmp_path / "initial", data).evaluate()["loss"] == pytest.approx(

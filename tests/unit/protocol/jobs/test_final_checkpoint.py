@@ -14,6 +14,7 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification
 from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, final_checkpoint
 from hydra_node.roles.sponsor.jobs.model_card import describe_coverage
+from tests.support.training.programs import digits_spec
 
 MODEL = cid_of(b"a model")
 
@@ -46,13 +47,15 @@ async def test_an_unreadable_result_is_not_taken_for_one_without_a_model(
 
 
 def test_an_early_end_and_false_work_are_reported() -> None:
-    def warnings(**fields: Any) -> str:
-        return "; ".join(audit_warnings(settlements.SettlementDocument([], **{"steps": 10, **fields}), 10))
+    def warnings(step: int = 10, **fields: Any) -> str:
+        document = settlements.SettlementDocument([], **{"steps": 10, **fields})
+        return "; ".join(audit_warnings(document, digits_spec(steps=10), step))
 
     eve = settlements.TrainerStatement("eve", samples=4, offense="signed a false sum")
     assert warnings(trainers=(settlements.TrainerStatement("ann", samples=4),)) == ""
     assert warnings(steps=4) == "the job ended after 4 of 10 steps"
     assert warnings(false_steps=(3, 7)).endswith("after their certification: 3, 7")
+    assert warnings(step=7, false_steps=(3, 7)).endswith("after their certification: 3")
     assert "1 trainer convicted" in warnings(trainers=(eve,))
 
 

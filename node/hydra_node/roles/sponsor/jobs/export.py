@@ -131,10 +131,11 @@ async def export_found(
         await write_model(ipfs, trained, path, outcome)
 
     lines = []
+    has_card = path.suffix != ".safetensors"
     is_default = trained.curve.best is None or trained.step == trained.curve.best.step  # which `job evaluate` takes
     if outcome:
         lines.append(wording.headline(outcome))
-    elif is_default and path.is_dir() and records.load_holdout(home, trained.spec.digest()):
+    elif is_default and has_card and records.load_holdout(home, trained.spec.digest()):
         lines.append(f"for a card with the results by group, first run: hydra-node job evaluate {number}")
     elif trained.spec.validation_split and not trained.metrics:
         lines.append(f"to see what it has learned, run: hydra-node job evaluate {number} --validation")

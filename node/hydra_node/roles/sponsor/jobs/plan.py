@@ -15,7 +15,6 @@ from hydra_node.compute.engine.model import FlatModel, first_gradient
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import input_bytes, open_samples
 from hydra_node.compute.spec import MAX_SEATS, TrainingSpec
-from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Busy, Listener, Planning
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.preview import Preview
@@ -151,8 +150,7 @@ def plan(
         samples = open_samples(ipfs, program)
         deque(samples.scan(program.spec), maxlen=0)  # reading a sample checks it
         train, validation = samples.split(program.spec)
-        if request.early_stopping and not len(validation):
-            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="pass --validation-split 0.2")
+        request.check_early_stopping(len(validation))
         model = profiler.build_model_within_memory(program, vectors=0)
         gradient_digest = first_gradient(model, train)
         speed = profiler.measure(model, train)
@@ -168,13 +166,12 @@ def plan(
             shares = "equal"  # sizing could only give all work to the fastest trainer
 
         # 5. Build the spec from these parts.
-        audit_rate = request.payment.audit_rate
         parts = {
             "program": str(program_cid),
             "first_gradient": gradient_digest,
             "provenance": provenance,
             "shares": shares,
-            "audit_rate": DEFAULT_AUDIT_RATE if audit_rate is None else audit_rate,
+            "audit_rate": DEFAULT_AUDIT_RATE if request.payment.audit_rate is None else request.payment.audit_rate,
         }
         spec = TrainingSpec.make(**chosen.to_dict() | parts)
         return JobPlan(

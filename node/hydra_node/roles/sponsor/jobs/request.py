@@ -107,14 +107,17 @@ class JobRequest(Options):
             raise InvalidOptionError("invalid --title", expected=f"one line of at most {MAX_TITLE_LENGTH} characters")
         if self.group_by and self.test is None:
             raise InvalidOptionError("--group-by has no effect without --test", remedy="remove it, or add --test")
-        if self.early_stopping and self.training.validation_split == 0:
-            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="remove --validation-split")
         if self.early_stopping and self.training.balance_by:
             raise InvalidOptionError(
                 "--early-stopping would judge by the validation split, which --balance-by does not balance",
                 remedy="remove one of them",
             )
         self._check_model_fits()
+
+    def check_early_stopping(self, validation_samples: int) -> None:
+        """Raise InvalidOptionError if early stopping is wanted, but has nothing to judge by."""
+        if self.early_stopping and not validation_samples:
+            raise InvalidOptionError("--early-stopping needs held-out samples", remedy="pass --validation-split 0.2")
 
     def _check_model_fits(self) -> None:
         """Raise InvalidOptionError if options for a named model and for the sponsor's own module are mixed."""

@@ -1,0 +1,119 @@
+"""Which checkpoint a sponsor gets, which ones its machine keeps, and when a job is stopped."""
+
+import asyncio
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.errors import InvalidOptionError
+from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.roles.sponsor.jobs.trained_model import choose_step
+from hydra_node.roles.sponsor.jobs.validation.curve import (
+    Criterion,
+    CurvePoint,
+    ValidationCurve,
+    checkpoint_spacing,
+    steps_to_drop,
+)
+from hydra_node.roles.sponsor.jobs.validation.fetching import steps_to_try
+from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.validation.tracking import should_cancel
+from hydra_node.roles.sponsor.jobs.validation.wording import describe_results
+from hydra_node.runner.checkpoints import KeptCheckpoints
+from tests.support.training.programs import digits_program, digits_spec
+
+
+def curve_of(losses, accuracies=None, criterion=Criterion.LOSS) -> ValidationCurve:
+    pairs = zip(losses, accuracies or [None] * len(losses), strict=True)
+    points = (CurvePoint(10 * index, f"cid-{10 * index}", *pair) for index, pair in enumerate(pairs))
+    return ValidationCurve(tuple(points), 100, criterion)
+
+
+@pytest.mark.parametrize(
+    ("criterion", "step"), [(Criterion.LOSS, 10), (Criterion.ACCURACY, 20), (Criterion.LATEST, 30)]
+)
+def test_the_best_checkpoint_follows_the_criterion_and_has_never_diverged(criterion, step):
+    assert curve_of([2, 0.5, 0.6, 0.7, None], [0.1, 0.8, 0.9, 0.9, 1], criterion).best.step == step
+
+
+@pytest.mark.parametrize(
+    ("losses", "accuracies", "stops"),
+    [
+        ([9, 1, 2, 3, 4], None, True),
+        ([9, 1, None, None, None], None, True),
+        ([9, 1, 2, 3], None, False),
+        ([1, 5, 4, 3, 2], None, False),  # recovering from a dip after a fitted start
+        ([9, 1, 2, 3, 4], [0, 0.5, 0.5, 0.6, 0.5], False),
+        ([9, 4, 3, 2, 1], [0, 0.5, 0.5, 0.5, 0.5], False),
+    ],
+)
+def test_a_run_stops_only_when_nothing_improves(losses, accuracies, stops):
+    assert curve_of(losses, accuracies, Criterion.ACCURACY).has_plateaued == stops
+
+
+@pytest.mark.parametrize(("certified", "cancels"), [(70, True), (80, False), (100, False)])
+def test_a_job_is_not_canceled_if_that_would_only_delay_its_refund(certified, cancels):
+    head = Head(certifications=(Certification(1, 0, Certificate(certified, b"", b"", ""), 1),))
+    assert should_cancel(curve_of([9, 1, 2, 3, 4]), head, steps=100, segment=10) == cancels
+
+
+def test_an_export_takes_the_best_of_what_is_there():
+    curve = curve_of([9, 1, 2, 3])
+    assert choose_step(curve, [0, 10, 20, 30, 40]) == 10
+    assert choose_step(curve, [0, 20, 30]) == 20
+    assert choose_step(curve, [0, 10, 30], wanted=30) == 30
+    assert choose_step(curve_of([9]), [0, 10, 20]) == 20
+    with pytest.raises(InvalidOptionError, match="one of 0, 10"):
+        choose_step(curve, [0, 10], wanted=5)
+
+
+def test_an_untrained_model_is_never_exported_silently():
+    assert "before its first step" in describe_results(curve_of([1, 2, 3]), "cid-0")[-1]
+
+
+def test_measuring_takes_a_small_part_of_a_short_run():
+    spec = digits_spec(steps=100, global_batch=32)
+    assert checkpoint_spacing(spec, 100, stops_early=False) == 10
+    assert checkpoint_spacing(spec, 2000, stops_early=False) == 100
+    assert checkpoint_spacing(spec, 2000, stops_early=True) == 10
+
+
+def test_kept_checkpoints_stay_spread():
+    assert steps_to_drop(range(10, 90, 10), [], 4) == [10, 30, 50, 70]
+
+
+def test_no_claim_of_a_validator_leads_past_the_certified_steps():
+    for interval in (5, 16):
+        assert max(steps_to_try(10, 25, [5, 16, 26, 10**9], spacing=10, interval=interval)) == 25
+
+
+def test_the_limit_spares_the_best_and_the_unmeasured_and_damage_is_noticed(tmp_path: Path):
+    program = digits_program()
+    folder = RunFolder(KeptCheckpoints(tmp_path))
+    state = TrainState.initial(program)
+    for step in range(10, 60, 10):
+        state.step = step
+        folder.checkpoints.add(state)
+    folder.save_curve(curve_of([9, 2, 1, None]))
+    folder.prune(digits_spec(validation_split=0.1), capacity=2)
+    assert folder.checkpoints.steps() == [20, 40, 50]
+
+    assert (folder.checkpoints.read_parameters(program, 20) == state.parameters).all()
+    file = folder.checkpoints.path(20)
+    file.write_bytes(file.read_bytes()[:-1] + b"\x01")
+    with pytest.raises(InvalidStateError, match="damaged"):
+        folder.checkpoints.read_parameters(program, 20)
+
+
+async def test_two_followers_take_turns(tmp_path: Path):
+    order = []
+
+    async def work() -> None:
+        async with RunFolder(KeptCheckpoints(tmp_path)).turn(Chore.STOPPING):
+            order.append("in")
+            await asyncio.to_thread(order.append, "out")
+
+    await asyncio.gather(work(), work())
+    assert order == ["in", "out", "in", "out"]
