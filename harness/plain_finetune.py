@@ -164,7 +164,9 @@ class PlainModel:
         if self.task is Task.CAUSAL_LM:
             return self._language_example(row, window)
         if self.task is Task.SEQ2SEQ:
-            source = "\n\n".join(filter(None, self._values(row, "prompt", "text")))
+            source = "\n\n".join(
+                filter(None, self._values(row, "system", "text") + self._values(row, "prompt", "text"))
+            )
             [target] = self._values(row, "completion", "text")
             return dict(self.processor(source, text_target=target, return_token_type_ids=False, **limit))
         label = self._label(row)
@@ -185,6 +187,7 @@ class PlainModel:
         prompts, completions, inputs = (
             self._values(row, role, "text", "messages") for role in ("prompt", "completion", "input")
         )
+        system = list(filter(None, self._values(row, "system", "text")))
         [answer] = completions or inputs
         prompt = "\n\n".join(each for each in prompts if each and isinstance(each, str))
         if not prompts and isinstance(answer, str):
@@ -193,8 +196,9 @@ class PlainModel:
             messages = [message for each in prompts if isinstance(each, list) for message in each]
             messages += [{"role": "user", "content": prompt}] if prompt or (prompts and not messages) else []
             messages += [{"role": "assistant", "content": answer}] if isinstance(answer, str) else answer
-            ids, labels = self._conversation(messages)
+            ids, labels = self._conversation([{"role": "system", "content": each} for each in system] + messages)
         else:
+            prompt = "\n\n".join([*system, prompt])
             prompt += "" if prompt[-1:].isspace() or answer[:1].isspace() else "\n"
             encoded = tokenizer(prompt + answer + tokenizer.eos_token)
             ids, first = encoded["input_ids"], encoded.char_to_token(len(prompt)) or len(tokenizer.encode(prompt))

@@ -27,6 +27,7 @@ from hydra_node.datasets.sharded import open_dataset
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.huggingface.tasks.prompts import to_dialogue
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.roles.sponsor.jobs.validation.wording import describe_metrics
@@ -187,10 +188,9 @@ def _example(task: Task, columns: Sequence[Column], row: Row) -> tuple[Any, Any]
         elif more:
             first = {"text": first, "text_pair": more[0]}
         return first, label.names[row[label.name]]
-    completions = with_role(columns, "completion")
-    if completions:
-        prompt = "\n\n".join([first, *more]).strip() if more else first
-        return prompt, row[completions[0].name]
+    if with_role(columns, "completion"):
+        dialogue = to_dialogue(columns, row)
+        return (dialogue.prompt, dialogue.completion) if isinstance(first, list) else dialogue.as_texts()
     cut = -1 if isinstance(first, list) else min(100, len(first) // 2)  # before the last message, or within the text
     return first[:cut], first[cut:]
 

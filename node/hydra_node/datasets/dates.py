@@ -29,7 +29,7 @@ _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct",
 _MONTH = rf"(?P<month>{'|'.join(_MONTHS)})[a-z]{{0,6}}\.?"
 _TIME = (
     r"(?:(?:T|,? )(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,]\d+)?)?"
-    r"(?:\s?(?P<half>[ap])m)?(?: ?(?:Z|UTC|GMT|[+-]\d\d(?::?\d\d)?))?)?"
+    r"(?:\s?(?P<half>[ap])m)?(?: ?(?:Z|UTC|[A-Z]{1,3}T|(?:UTC|GMT)?[+-]\d\d?(?::?\d\d)?))?)?"
 )
 _YEAR = re.compile(r"\d{4}")
 _LAYOUTS = tuple(

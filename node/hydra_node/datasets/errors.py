@@ -1,6 +1,7 @@
 """Dataset exceptions."""
 
 from hydra_node.ipfs.errors import StorageError
+from hydra_node.system import terminal
 
 SUPPORTED_TASKS = (
     "text, multi-label, token or image classification, regression on texts, language modeling and chat, "
@@ -39,6 +40,11 @@ INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataErr
 
 class MissingSplitError(InvalidDataError):
     """A file or folder lacks the requested split."""
+
+
+def spell_option(option: str, *values: str) -> str:
+    """Return an option once for each value, quoted so that a remedy can be pasted into a shell."""
+    return " ".join(terminal.shell_command([option, value]) for value in values)
 
 
 def no_effect(option: str, lacking: str) -> InvalidDataError:

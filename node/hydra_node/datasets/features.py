@@ -25,7 +25,7 @@ _MESSAGE = re.compile("([\x01-\x03])([^\x01-\x03]*)")
 
 def encoded_columns(columns: Sequence[Column], *, normalize: bool = False) -> list[Column]:
     """Return the columns that become features. Built-in models, which `normalize`, read no prompts or completions."""
-    roles = ("input",) if normalize else ("input", "prompt", "completion")
+    roles = ("input",) if normalize else ("system", "input", "prompt", "completion")
     return [column for column in columns if column.role in roles]
 
 

@@ -1,4 +1,4 @@
-"""Find card numbers, e-mail addresses and phone numbers in a text, in linear time.
+"""Find card numbers, e-mail addresses, phone numbers, coordinates, device IDs and user names in a text, in linear time.
 
 Almost any ten digits are a valid phone number somewhere, and every tenth number passes a card's checksum. So digits
 count only if they are also written like such a number, or if the words before them say what they are.
@@ -10,12 +10,13 @@ import re
 import unicodedata
 from collections.abc import Iterator
 from enum import StrEnum
+from functools import lru_cache
 from typing import NamedTuple
 
 import phonenumbers
 from stdnum import luhn
 
-from hydra_node.datasets import unicode
+from hydra_node.datasets import headings, unicode
 
 
 class PersonalData(StrEnum):
@@ -24,6 +25,9 @@ class PersonalData(StrEnum):
     CARD = "card number"
     EMAIL = "e-mail address"
     PHONE = "phone number"
+    POSITION = "coordinates"
+    DEVICE = "device ID"
+    USER = "user name"
 
 
 class PersonalDataMatch(NamedTuple):
@@ -104,6 +108,44 @@ _SAYS_IDENTIFIER = re.compile(
     re.IGNORECASE,
 )
 
+_DEGREES = r"[-+]?(1[0-7]\d|\d\d?)"
+_HEADINGS = {
+    # Each kind has the pattern of a column's name in snake case, and that of the start of its values.
+    PersonalData.POSITION: (
+        r"(.*_)?((gps)?(latitud(e|ine)?|longitud(e|ine))|breitengrad|längengrad|(breedte|lengte)graad|enlem|boylam"
+        r"|lintang|bujur|geograficzna|широта|долгота|[纬緯经經経]度|[위경]도|خط_(العرض|الطول)|अक्षांश|देशांतर"
+        r"|geo_?(point|location|trace|shape)|lat_?(lo?ng?)|[ck]oord(s|inate[sn]|enadas|onnées))(_.*)?"
+        r"|(.*_)?(lat|lon|lng|gps|location)(_?(\d|[xy]|deg|dd))?|((gps|geo|home|location)_)?(long|longitud)",
+        # Three decimals locate a house within about 100 m. Two are a district.
+        re.compile(rf"[\[( ]*{_DEGREES}[.,]\d{{3}}"),
+    ),
+    PersonalData.DEVICE: (
+        r"(.*_)?((device|android|advertising|hardware|phone|geräte)_?(id|uuid|identifier|serial|token|kennung)"
+        r"|imei\d?|imsi|iccid|idf[av]|[ga]aid|udid|sim_?serial|subscriberid|(mac|ip)_?addr(ess)?"
+        r"|id\w*_(dispositivo|(l.)?appareil|устройства|perangkat)|(设备|端末|デバイス|기기)_?(id|号))(_(no|number))?",
+        re.compile(r"\S{6}"),  # a shorter one only numbers the sensors of a study
+    ),
+    PersonalData.USER: (r"user_?name|submitted_by|submitter_name", re.compile(r"(?!anonymous|None|null|nan$)\w\S\S")),
+}
+# ODK writes the altitude and the accuracy in meters after a position.
+_GEOPOINT = re.compile(rf"({_DEGREES}\.\d{{4,}} ){{2}}-?\d+(\.\d+)? \d+(\.\d{{1,3}})?(;|$)")
+_POSITION = re.compile(
+    # Two precise numbers, unless both are below 1 like probabilities.
+    rf"(?<![\w.+-])(?!-?0\.\d+[,; ]+-?0\.){_DEGREES}\.\d{{4,16}}+°? ?[NS]?[,; ] ?"
+    rf"{_DEGREES}\.\d{{4,16}}+"
+    rf"|(?i:\b(lat(itude)?|geo)\W{{1,4}}){_DEGREES}\.\d{{3}}"
+    r"|\d° ?\d\d?(\.\d+['\u2032]|['\u2032] ?[\d.]{1,9}[\"'\u2032\u2033]{1,2}) ?[NS]\b"
+)
+_DEVICE = re.compile(
+    r"(\bcollect|(kobotoolbox|enketo|getodk)\.\w{2,5}):[a-z\d]{16}\b"
+    r"|(?<![\w:-])(?=[\d:-]{0,16}[a-f])[\da-f]{2}([:-])([\da-f]{2}\3){4}[\da-f]{2}(?![\w:-])"  # a MAC address
+    r"|\b(imei|idfa|udid|device|android.id)(\W{1,3}(id|is|number)){0,2}\W{1,4}(?=[a-f]{0,8}\d)[\da-f-]{14}",
+    re.IGNORECASE,
+)
+_MAY_LOCATE_OR_IDENTIFY = re.compile(r"[°:]|\d[.\d-]\d\d|[\dA-Fa-f]{8}|-\w\w-")
+_VECTOR = re.compile(r"(?<![\d.])(-?\d++\.\d{4,}+[,; ]{1,2}){2,}-?\d++\.\d{4}")
+_IMEI = re.compile(r"(01|35|49|86|99)\d{13}")
+
 
 def find(text: str) -> frozenset[PersonalData]:
     """Return the kinds of personal data in a text."""
@@ -112,9 +154,18 @@ def find(text: str) -> frozenset[PersonalData]:
 
 def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
     """Yield each occurrence in a text. `heading` is the name of its column, which may say what a bare number is."""
-    if not _WORTH_A_LOOK.search(text) or _DECIMAL_OR_MOMENT.fullmatch(text):
+    for kind, value in _kinds_named_by(heading):
+        if value.match(text):
+            yield PersonalDataMatch(kind, "")
+    if _DECIMAL_OR_MOMENT.fullmatch(text):
         return
-    text = _normalize(text)
+    if _MAY_LOCATE_OR_IDENTIFY.search(text):
+        yield from (PersonalDataMatch(kind, "") for kind in _positions_and_devices(text, heading))
+    if _WORTH_A_LOOK.search(text):
+        yield from _cards_and_contacts(_normalize(text), heading)
+
+
+def _cards_and_contacts(text: str, heading: str) -> Iterator[PersonalDataMatch]:
     for match in _EMAIL.finditer(text):
         if match["top"] not in _IMAGE_SUFFIXES:
             yield PersonalDataMatch(PersonalData.EMAIL, f"@***.{match['top']}")
@@ -125,6 +176,18 @@ def search(text: str, heading: str = "") -> Iterator[PersonalDataMatch]:
         number = _phone_in(match, heading)
         if number:
             yield PersonalDataMatch(PersonalData.PHONE, number[-_SHOWN_DIGITS:])
+
+
+@lru_cache(16_384)
+def _kinds_named_by(heading: str) -> list[tuple[PersonalData, re.Pattern[str]]]:
+    return [(kind, value) for kind, (names, value) in _HEADINGS.items() if headings.matches(names, heading)]
+
+
+def _positions_and_devices(text: str, heading: str) -> Iterator[PersonalData]:
+    if _GEOPOINT.match(text) or _POSITION.search(_VECTOR.sub("", text)):
+        yield PersonalData.POSITION
+    if _DEVICE.search(f"{heading[-_CONTEXT:]} {text}") or (_IMEI.fullmatch(text) and luhn.is_valid(text)):
+        yield PersonalData.DEVICE
 
 
 def _normalize(text: str) -> str:

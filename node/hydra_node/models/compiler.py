@@ -15,7 +15,7 @@ from hydra_node.compute.spec import EngineSpec
 from hydra_node.datasets import sharded
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models import buckets, builtin, packaging, phones
+from hydra_node.models import buckets, builtin, packaging, phones, sample_text
 from hydra_node.models.draft import Draft, naming_the_architecture
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
@@ -41,7 +41,8 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
-        return builtin.draft(ipfs, SmallModel(model), data, options, note)
+        drafted = builtin.draft(ipfs, SmallModel(model), data, options, note)
+        return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 
     return finetuning.draft(ipfs, model, data, options, note)

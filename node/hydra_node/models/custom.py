@@ -196,10 +196,29 @@ def _two_copies(feeds: list[Feed], row: Row, length: int) -> dict[str, Tensor]:
     return batch
 
 
+def _reads_outside_weights(losses: Tensor, module: nn.Module) -> bool:
+    """Return whether the gradient of `losses` would reach a tensor that is no parameter of `module`.
+
+    Freezing the module and looking at `requires_grad` would not do: peft's `disable_adapter` unfreezes it on exit.
+    """
+    own = set(map(id, module.parameters()))
+    pending: list[Any] = [losses.grad_fn]
+    seen = set()
+    while pending:
+        node = pending.pop()
+        if node is None or node in seen:
+            continue
+        seen.add(node)
+        if hasattr(node, "variable") and id(node.variable) not in own:
+            return True
+        pending += [earlier for earlier, _ in node.next_functions]
+    return False
+
+
 def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: int) -> None:
     try:
         with torch.enable_grad(), preserved(module):
-            module.eval().requires_grad_(False)  # so that only weights outside of it can make the loss require grad
+            module.eval().requires_grad_(False)  # so that no activations are kept
             result = loss(module, batch)
     except (LookupError, RuntimeError) as error:
         raise InvalidRequestError(
@@ -213,7 +232,7 @@ def _try_loss(module: nn.Module, loss: Loss, batch: dict[str, Tensor], index: in
             expected="one loss for each sample",
             remedy='use reduction="none", and sum or average over all dimensions but the first',
         )
-    if losses.requires_grad:
+    if _reads_outside_weights(losses, module):
         raise InvalidRequestError(
             "the loss reads a tensor that requires grad from outside its module, and that tensor would not train",
             remedy="reach all weights through the loss's first argument, which is a copy of your module, "

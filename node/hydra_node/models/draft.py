@@ -48,6 +48,7 @@ class Draft:
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
         max_lr: How far local steps may raise the learning rate; 0 if it must stay as scheduled.
+        sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
     """
 
@@ -62,6 +63,7 @@ class Draft:
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
+    sample: str = ""
     preview: Preview | None = None
 
 

@@ -2,7 +2,8 @@
 
 Start with `table.open_table`. `sources` finds the files, `formats` parses them into untyped records, and `profile`
 summarizes each column. From that, `column_roles` and `labels` infer what the columns mean, and `values` converts the
-cells. Before a source is published, `screening` looks for personal data and `geotags` cleans its photos.
+cells. `bookkeeping` and `row_flags` recognize columns that are not data, and `doubts` refuses a guess that would lose
+something. Before a source is published, `screening` looks for personal data and `geotags` cleans its photos.
 """
 
 from collections.abc import Callable
@@ -12,6 +13,7 @@ from typing import Annotated, Literal
 from msgspec import Meta
 
 from hydra_node.datasets.columns import LabelKind
+from hydra_node.errors import InvalidOptionError
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
 Report = Callable[[str], None]
@@ -40,6 +42,10 @@ class ReadOptions(Options):
     """Column of conversations."""
     drop: tuple[str, ...] = ()
     """Columns to omit."""
+    use: tuple[str, ...] = ()
+    """Columns of a table to learn from, although they look like row numbers, IDs, timestamps or flags."""
+    skip_rows: tuple[str, ...] = ()
+    """Leave out the rows that have this value, written as COLUMN=VALUE."""
     split: str = ""
     """Split to read, or "all". Default: "train", or "test" for a test set."""
     sheet: str = ""
@@ -55,4 +61,16 @@ class ReadOptions(Options):
     keep: Annotated[tuple[str, ...], NO_FLAG] = ()
     """Columns to store in any case, if the source has them. `drop` then only hides them from the model."""
     personal_data: Annotated[PersonalDataChoice, Flag(in_file=False)] = "stop"
-    """What to do before publishing rows with card numbers, e-mail addresses or phone numbers."""
+    """What to do before publishing rows with card numbers, contact details, coordinates or device IDs."""
+
+    def _validate(self) -> None:
+        if not all("=" in each for each in self.skip_rows):
+            raise InvalidOptionError("invalid --skip-rows", expected="COLUMN=VALUE, such as answer=reject")
+
+    def skipped_values(self) -> dict[str, set[str]]:
+        """Return the values of `skip_rows` by their column."""
+        skipped: dict[str, set[str]] = {}
+        for each in self.skip_rows:
+            column, _, value = each.partition("=")
+            skipped.setdefault(column, set()).add(value)
+        return skipped

@@ -1,11 +1,10 @@
 """Assignment of roles to columns, from the user's options, conventional names and the values."""
 
-import re
 from collections.abc import Collection, Iterable, Sequence
 
 from hydra_node.datasets.columns import Column, Kind, Role, abbreviate
-from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError, no_effect
-from hydra_node.datasets.readers import ReadOptions, labels
+from hydra_node.datasets.errors import SUPPORTED_TASKS, InvalidDataError, no_effect, spell_option
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, labels, row_flags
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 LABELS = (
@@ -34,11 +33,12 @@ _PAIRS = (
     ("question", "sentence"),
     ("question", "answer"),
 )
-_SYSTEM_PROMPTS = ("system", "system_prompt")
-_PROMPTS = (*_SYSTEM_PROMPTS, "instruction", "context", "prompt", "question", "problem", "query", "input")
-_COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",))
-_INDEX = re.compile(r"(?i:id|idx|index|uuid|rownames)|Unnamed: \d+|__index_level_\d+__")
-_KEY = re.compile(r".*([_ ](?i:id)|[a-z]I[dD])")
+_SYSTEM_PROMPTS = ("system", "system_prompt", "system_message", "system_instruction", "sys_prompt")
+_HISTORIES = ("history", "chat_history", "conversation_history")
+_PROMPTS = ("instruction", "context", "prompt", "user_prompt", "question", "problem", "query", "input")
+_SPEAKERS = ("user", "human")  # a prompt only if there is no other, because it may also name the author
+_COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",), ("assistant", "reply"))
+_ANNOTATIONS = ("spans", "entities", "cats", "annotations", "relations")
 _AUDIO_SUFFIXES = (".wav", ".mp3", ".flac", ".ogg", ".opus", ".m4a")
 _OTHER_TASKS = {
     "preference pairs": ({"chosen", "rejected"}, {"chosen_response", "rejected_response"}),
@@ -50,13 +50,14 @@ Profiles = dict[str, ColumnProfile]
 Roles = dict[str, tuple[Kind, Role]]
 
 
-def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) -> Roles:
+def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str], omitted: Collection[str]) -> Roles:
     """Return the kind and role of each column that training uses.
 
     Args:
         profiles: The statistics of each column.
         options: The user's choices.
         declared: The columns whose class names the source declares.
+        omitted: The columns of bookkeeping, which are no inputs unless an option names them.
 
     Raises:
         InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
@@ -67,13 +68,13 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str]) 
     if not (options.label or options.label_kind or options.text or options.image):
         roles = _generation(profiles, options)
         if roles:
-            return roles | _conversation_context(profiles, roles)
+            return _conversation_context(profiles, roles) | roles
     if options.prompt or options.completion or options.messages:
         raise InvalidDataError("--prompt, --completion and --messages cannot be combined with other column options")
     label = find_label(profiles, options)
     if label:
         require_columns([label], profiles)
-    rest = {name: each for name, each in profiles.items() if name != label and not _is_identifier(name, each)}
+    rest = {name: each for name, each in profiles.items() if name != label and name not in omitted}
     roles = _given(profiles, options.image, "image", "input") or _given(profiles, options.text, "text", "input")
     roles = roles or _inputs(rest, profiles.get(label))
     if not label and [kind for kind, _ in roles.values()] != ["text"]:
@@ -105,6 +106,9 @@ def reject_unused_options(options: ReadOptions, roles: Roles) -> None:
         raise no_effect("--scale", "numbers or arrays")
     if options.label_kind and not label_kinds:
         raise InvalidDataError("the data has no labels for --task or --label-kind", remedy="name them with --label")
+    for name in options.use:
+        if name not in roles:
+            raise InvalidDataError(f"--use has no effect, because the model cannot read {name!r}", remedy="remove it")
     if options.skip_unlabeled and not label_kinds:
         raise no_effect("--skip-unlabeled", "labels")
 
@@ -122,7 +126,7 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
     """Return the name of the label column, or ""."""
     names = [name for name in profiles if name != options.text]
     label = options.label or _one(names, LABELS, "--label")
-    width = sum(not _is_identifier(name, profile) for name, profile in profiles.items())
+    width = len(profiles) - len(bookkeeping.find(profiles))
     if not label and (options.label_kind or width <= _NARROW_TABLE):
         return _one(names, POSSIBLE_LABELS, "--label")
     return label
@@ -141,7 +145,7 @@ def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alo
     if not alone or column.kind in ("number", "category"):
         return ""
     kinds = ("image", "array") if column.kind in ("image", "array") else (column.kind,)
-    assigned = assign(profiles, options, declared=profiles).items()  # by whoever wants `column`
+    assigned = assign(profiles, options, declared=profiles, omitted=bookkeeping.find(profiles)).items()
     found = [name for name, (kind, role) in assigned if kind in kinds and role == column.role]
     return found[0] if len(found) == 1 else ""
 
@@ -168,19 +172,26 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     explicit = options.prompt or options.completion
     labeled = _named(profiles, LABELS[0])
     chats = [] if labeled else _named(profiles, ("messages", "conversations"))
+    prompts = _find_prompts(profiles)
     if not chats and len(_named(profiles, ("prompt", "completion"))) != 2:
-        chats = _of_kind(profiles, "messages")
+        has_response = any(_named(profiles, tier) for tier in _COMPLETIONS)
+        earlier_turns = [*prompts, *_histories(profiles)] if has_response else []
+        chats = [name for name in _of_kind(profiles, "messages") if name not in earlier_turns]
     if options.messages or (chats and not explicit):
         return _given(profiles, options.messages or _single(chats, "--messages"), "messages", "input")
+    # A yes or no beside a prompt and its completion is a thumb up or down, as in TRL's unpaired preferences.
+    responses = [name for name in _named(profiles, _COMPLETIONS[0]) if profiles[name].kind != "number"]
+    if labeled and prompts and responses and row_flags.are_yes_or_no(profiles[labeled[0]].names):
+        labeled = []
     if not explicit and (labeled or _of_kind(profiles, "image")):
         return {}
-    if not explicit and not _named(profiles, _PROMPTS):
+    if not explicit and not prompts:
         return _source_and_target(profiles)
     completion = options.completion or _one(profiles, _COMPLETIONS, "--completion")
-    prompt = options.prompt or ",".join(name for name in _named(profiles, _PROMPTS) if name != completion)
+    prompt = options.prompt or ",".join(name for name in prompts if name != completion)
     if prompt and completion:
         roles = _given(profiles, prompt, "text", "prompt") | _given(profiles, completion, "text", "completion")
-        for name in roles.keys() & _of_kind(profiles, "messages"):
+        for name in roles.keys() & {*_of_kind(profiles, "messages"), *_histories(profiles)}:
             roles[name] = "messages", roles[name][1]
         return roles
     if explicit:
@@ -188,15 +199,27 @@ def _generation(profiles: Profiles, options: ReadOptions) -> Roles:
     return _source_and_target(profiles)
 
 
+def _find_prompts(profiles: Profiles) -> list[str]:
+    speakers = _named(profiles, _SPEAKERS) if _named(profiles, ("assistant",)) else []
+    return _named(profiles, _PROMPTS) or speakers or _histories(profiles)
+
+
 def _conversation_context(profiles: Profiles, roles: Roles) -> Roles:
-    """Return the roles of the columns that go with conversations: a system prompt, and the tools on offer."""
+    """Return the roles of the columns that precede a prompt: a system prompt, the tools on offer, and earlier turns."""
+    others = {name: profile for name, profile in profiles.items() if name not in roles}
     context: Roles = {}
-    if any(kind == "messages" for kind, _ in roles.values()):
-        for name in _named(_of_kind(profiles, "text", "category"), _SYSTEM_PROMPTS)[:1]:
-            context[name] = "text", "system"
-        for name in _named(profiles, ("tools", "functions"))[:1]:
-            context[name] = "text", "tools"
+    for name in _named(_of_kind(others, "text", "category"), _SYSTEM_PROMPTS)[:1]:
+        context[name] = "text", "system"
+    for name in _named(others, ("tools", "functions"))[:1]:
+        context[name] = "text", "tools"
+    for name in _histories(others):
+        context[name] = "messages", "prompt"
     return context
+
+
+def _histories(profiles: Profiles) -> list[str]:
+    """Return the columns of earlier turns. A `history` that is no list, such as a patient's, is an ordinary text."""
+    return [name for name in _named(profiles, _HISTORIES) if all(each[0] == "[" for each in profiles[name].names)]
 
 
 def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
@@ -217,19 +240,13 @@ def _inputs(profiles: Profiles, label: ColumnProfile | None) -> Roles:
         texts = [name for name in strings if profiles[name].is_prose or len(profiles) == 1]
         if texts and not label and len(profiles) > 1:
             raise _unclear("the target", profiles, "--label, --prompt and --completion, or --text for plain text")
-        if texts and _of_kind(profiles, "number", "array"):
-            raise _unclear("the input", profiles, f"--text {texts[0]!r}, or --drop {texts[0]!r} to use the others")
     if len(texts) > 2:
-        raise _unclear("the input", texts, "--text")
+        others = f", or {spell_option('--drop', *texts)} to use the other columns" if len(profiles) > len(texts) else ""
+        raise _unclear("the input", texts, f"--text with one or two of them{others}")
     if texts:
         return dict.fromkeys(texts, ("text", "input"))
     kinds: dict[str, Kind] = {name: "number" if name in dated else each.kind for name, each in profiles.items()}
     return {name: (kind, "input") for name, kind in kinds.items() if kind in ("number", "category", "array")}
-
-
-def _is_identifier(name: str, profile: ColumnProfile) -> bool:
-    unique = len(profile.names) >= min(profile.max_names, profile.scalars)
-    return profile.kind != "image" and bool(_INDEX.fullmatch(name) or (unique and _KEY.fullmatch(name)))
 
 
 def _given(profiles: Profiles, option: str, kind: Kind, role: Role) -> Roles:
@@ -248,7 +265,7 @@ def require_columns(names: Iterable[str], present: Iterable[str]) -> None:
 
 
 def _named(columns: Iterable[str], names: Sequence[str]) -> list[str]:
-    return [column for name in names for column in columns if column.lower() == name]
+    return [column for name in names for column in columns if column.lower().replace(" ", "_") == name]
 
 
 def _of_kind(profiles: Profiles, *kinds: Kind) -> list[str]:
@@ -278,6 +295,8 @@ def _unclear(what: str, columns: Iterable[str], option: str) -> InvalidDataError
 def _refuse_other_tasks(profiles: Profiles) -> None:
     """Recognize data that jobs cannot train on, which could otherwise pass for plain text."""
     names = {name.lower() for name, profile in profiles.items() if profile.kind != "number"}
+    if names.intersection(_ANNOTATIONS) and "text" in names and not any(_named(profiles, tier) for tier in LABELS):
+        raise _unsupported("spans or other structured annotations")
     for task, layouts in _OTHER_TASKS.items():
         if any(layout <= names for layout in layouts):
             raise _unsupported(task)

@@ -16,10 +16,11 @@ from hydra_node.datasets.readers.profile import ColumnProfile
 
 SCORE_NAMES = ("score", "rating", "stars", "similarity", "similarity_score", "relatedness_score")
 _SEPARATORS = "|;,"
-_RARE_SEPARATORS = "/+ "  # more often part of a name
+_RARE_SEPARATORS = "/+# "  # more often part of a name
 _FEW_CLASSES = 20
 _ENTITY_TAGS = re.compile(r"((O|[BIES]-\S+) ){2}")
 _AMOUNT = re.compile(r"-?[$€£¥₹]\s?[\d,.]+|[-+]?[\d,.]+\s?[$€£¥₹%]")
+_STRUCTURE = re.compile(r"""\[?\s*\{\s*["']|\[\s*\[""")
 _AS_NUMBER = "--label-kind number for regression"
 _AS_SEVERAL = "--label-kind categories for several classes per row"
 _IGNORED_TAG = "-100"  # by the convention of transformers
@@ -33,6 +34,12 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKi
     Raises:
         InvalidDataError: The values allow more than one reading.
     """
+    if any(map(_STRUCTURE.match, profile.names)):
+        raise InvalidDataError(
+            f"the label column {name!r} holds structured annotations, such as spans or boxes",
+            expected="a class, a list of classes, a number, or a list of words with a tag for each",
+            remedy="convert it to one of these, or name another column with --label",
+        )
     has_several = profile.counts["list"] or 2 * profile.counts["phrase"] > profile.counts["word"]
     if (has_words and has_several) or any(_ENTITY_TAGS.match(each) for each in profile.names):
         return "tags"

@@ -11,7 +11,7 @@ import numpy as np
 from hydra_node.datasets import dates, images
 from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import values
+from hydra_node.datasets.readers import conversations
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
@@ -152,6 +152,10 @@ class ColumnProfile:
         self.counts[form] += 1
         self.first.setdefault(form, where)
 
+    def _measure(self, conversation: str) -> None:
+        self.longest = max(self.longest, len(conversation.encode(errors="replace")))
+        self.most_characters = max(self.most_characters, len(conversation))
+
     def _add_scalar(self, text: str, where: str) -> None:
         size = len(text.encode())
         self.longest = max(self.longest, size)
@@ -208,10 +212,8 @@ class ColumnProfile:
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):
             self._count("messages", where)
-            text = to_text(value)
-            self.longest = max(self.longest, len(text.encode(errors="replace")))
-            self.most_characters = max(self.most_characters, len(text))
-            if any(turn.keys() - values.KNOWN_FIELDS for turn in value):
+            self._measure(to_text(value))
+            if any(turn.keys() - conversations.KNOWN_FIELDS for turn in value):
                 self._count("message fields", where)
             return
         try:
@@ -220,6 +222,8 @@ class ColumnProfile:
             array = np.empty(0)
         if array.dtype.kind not in "biuf" or not array.size:
             self._count("nested", where)
+            if array.ndim == 2:  # a conversation may be written as pairs of texts
+                self._measure(to_text(value))
             return
         self._count("array", where)
         self.shape = self.shape or array.shape

@@ -67,7 +67,9 @@ class PersonalDataScan:
 
     def _hits(self, columns: Iterable[str]) -> Iterator[tuple[str, _Hits]]:
         for column in columns:
-            if column in self._certain:
+            # Without a latitude, these names mean a length.
+            is_length = column.lower() in ("long", "longitud") and len(self._certain) == 1
+            if column in self._certain and not is_length:
                 yield column, self._certain[column]
             # Up to a tenth of any long identifiers pass for cards. In a column of cards, nearly all do.
             if 3 * len(self._bare_cards[column].rows) > self._long_numbers[column]:
@@ -90,6 +92,8 @@ def _texts(heading: str, cell: Any) -> Iterator[tuple[str, str]]:
     elif isinstance(cell, list | tuple):
         # In a list of words, a number may span several.
         yield heading, " ".join(each for each in cell if isinstance(each, str))
+        if 2 <= len(cell) <= 4 and isinstance(cell[0], float):  # a position, if the heading says so
+            yield heading, str(cell[0])
         for each in cell:
             if isinstance(each, bytes | dict | list | tuple):
                 yield from _texts(heading, each)

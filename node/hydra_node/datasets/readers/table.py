@@ -3,9 +3,10 @@
 import math
 import re
 import time
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from itertools import chain
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,18 @@ from msgspec.structs import replace
 
 from hydra_node.datasets import dates, personal_data
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
-from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, geotags, labels, values
+from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
+from hydra_node.datasets.readers import (
+    ReadOptions,
+    Report,
+    bookkeeping,
+    column_roles,
+    doubts,
+    geotags,
+    labels,
+    tool_layouts,
+    values,
+)
 from hydra_node.datasets.readers.formats import MAX_CLASSES, Records
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.profile import ColumnProfile, Form
@@ -74,6 +85,8 @@ class Table:
         self.report = source.context.report
         self._source = source
         self.profiles: dict[str, ColumnProfile] = {}
+        self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
+        self._skipped: Counter[tuple[str, str]] = Counter()  # the rows of each column and value in `skip_rows`
         self._label_lists: dict[str, labels.LabelLists] = {}
         self.count = 0
         self._publishes = publishes
@@ -83,7 +96,6 @@ class Table:
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
-        label_names = {self.options.label.lower(), *chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)}
         omitted = set(self.options.drop).difference(self.options.keep)
         for row, (where, record) in enumerate(self._records("scanned")):
             for name, value in record.items():
@@ -92,21 +104,24 @@ class Table:
                         raise InvalidDataError(f"{where}: more than {MAX_COLUMNS:,} columns", remedy="use .npz")
                     if name.encode(errors="replace").decode() != name:
                         raise _invalid(where, name, "the name is not valid Unicode")
-                    self.profiles[name] = ColumnProfile(MAX_CLASSES) if name.lower() in label_names else ColumnProfile()
+                    may_be_label = name.lower() in self._label_names
+                    self.profiles[name] = ColumnProfile(MAX_CLASSES) if may_be_label else ColumnProfile()
                 if name not in omitted:
                     self._observe(row, where, name, value)
         if not self.count:
             raise InvalidDataError(f"{self.name} has no rows")
         if not self._left_out:
-            column_roles.require_columns(self.options.drop, self.profiles)
+            self._all_profiles = self.profiles
         self.profiles = {name: each for name, each in self.profiles.items() if name not in omitted}
         numbers = [each for each in self.profiles.values() if each.kind == "number"]
         self.gap_spellings = {""}.union(*(each.placeholders for each in numbers))
         self._has_decimal_commas = any("comma" in each.first for each in numbers)
         self.report(f"read {self.count:,} row(s) from {self.name}")
+        for (name, value), count in self._skipped.items():
+            self.report(f"left out {count:,} row(s) whose {name!r} is {value!r}")
 
-    def screen(self, published: Collection[str]) -> None:
-        """Apply `options.personal_data` to the columns that will be published.
+    def screen(self, published: Collection[str], optional: Collection[str] = ()) -> None:
+        """Apply `options.personal_data` to the columns that will be published, of which some may be `optional`.
 
         Raises:
             InvalidDataError: They have personal data, and the user has chosen neither to skip nor to keep it.
@@ -121,8 +136,13 @@ class Table:
             self.report(f"WARNING: keeping {summary}")
             return
         if self.options.personal_data != "skip" or len(found) == self.count:
-            skip = "pass --personal-data skip to leave those rows out, " if len(found) < self.count else ""
-            remedy = f"remove it or its column, {skip}or pass --personal-data keep to publish it for good"
+            affected = [name for name in published if self._screening.rows([name])]
+            remedy = "remove it, "
+            if set(affected).issubset(optional):
+                remedy += f"pass {spell_option('--drop', *affected)} to leave those columns out, "
+            if len(found) < self.count:
+                remedy += "pass --personal-data skip to leave those rows out, "
+            remedy += "or pass --personal-data keep to publish it for good"
             raise InvalidDataError(f"stopped before publishing {summary}", remedy=remedy)
         self.report(f"left out {summary}")
         # The names of categories and the means of numbers are published too, so they must forget those rows.
@@ -135,16 +155,29 @@ class Table:
     def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
         """Return the typed columns by name, and report them."""
         readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
+        column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
+        self._require_skipped_rows()
+        # Dropped columns count here, because one of them may be what shows which tool wrote the others.
+        omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         try:
-            assigned = column_roles.assign(readable, self.options, self._source.context.names)
+            assigned = column_roles.assign(readable, self.options, self._source.context.names, omitted)
             column_roles.reject_unused_options(self.options, assigned)
+            for flagged in doubts.find_flags(readable, assigned, self.options):
+                raise flagged
+            doubts.check_guess(readable, assigned, self.options, omitted)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
         kept = [name for name in self.profiles if keep_unused or name in self.options.keep]
-        self.screen(dict.fromkeys([*kept, *assigned]))
-        tabular = any(kind in ("number", "category") and role == "input" for kind, role in assigned.values())
+        tabular = {
+            name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
+        }
+        optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
+        self.screen(dict.fromkeys([*kept, *assigned]), optional)
+        unread = [name for name in readable if name in omitted and name not in assigned]
+        if tabular and unread:
+            self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
-            if tabular and name not in assigned and profile.kind == "text":
+            if tabular and name not in assigned and name not in omitted and profile.kind == "text":
                 self.report(f"  {name!r}: neither plain numbers nor a few categories; convert it to use it as an input")
             if keep_unused or name in self.options.keep:
                 assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
@@ -178,8 +211,18 @@ class Table:
         taken = {*matched, *(column.name for column in wanted)}
         kept = [name for name in self.options.keep if name in self.profiles and name not in taken]
         matched |= {name: Column(name, "text", "unused") for name in kept}
+        self.check_flags(matched)
         self.screen(matched)  # first, or the categories of skipped rows would be published
         return {name: self._extended(name, column) for name, column in matched.items()}
+
+    def check_flags(self, columns: Mapping[str, Column]) -> None:
+        """Raise InvalidDataError for a flag beside the `columns` of other data. In a test set, only warn of it."""
+        roles = {name: (column.kind, column.role) for name, column in columns.items()}
+        others = {name: profile for name, profile in self.profiles.items() if name not in columns}
+        for flagged in doubts.find_flags(others, roles, self.options):
+            if self._publishes:
+                raise InvalidDataError(f"{self.name}: {flagged.what}", remedy="remove those rows, or that column")
+            self.report(f"WARNING: {self.name}: {flagged.what}")
 
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
         """Yield the location and values of each row, given the target column for each source column to read."""
@@ -267,9 +310,9 @@ class Table:
         """Make one pass over the source, reporting its progress."""
         reported = time.monotonic()
         count = 0
-        kept = (each for row, each in enumerate(self._source) if row not in self._left_out)
+        kept = (each for row, each in enumerate(self._plain_records()) if row not in self._left_out)
         for count, (where, record) in enumerate(kept, 1):
-            yield where, self._reshape(where, record)
+            yield where, record
             if time.monotonic() - reported > _PROGRESS_SECONDS:
                 self.report(f"{action} {count:,} rows")
                 reported = time.monotonic()
@@ -277,19 +320,44 @@ class Table:
             raise InvalidDataError(f"{self.name} changed while it was being read", remedy="try again")
         self.count = count
 
-    def _reshape(self, where: str, record: dict[str, Any]) -> dict[str, Any]:
-        """Give each language of a Hugging Face `Translation` its own column, and merge several label columns."""
-        if isinstance(record.get("translation"), dict):
-            languages = record.pop("translation")
-            record |= {f"translation.{language}": text for language, text in languages.items()}
-        try:
-            return labels.merge_indicators(record, self.options.label)
-        except ValueError as error:
-            raise _invalid(where, self.options.label, error) from error
+    @cached_property
+    def _label_names(self) -> set[str]:
+        """The lowercase names of the columns that may hold labels."""
+        usual = chain(*column_roles.LABELS, *column_roles.POSSIBLE_LABELS)
+        return {self.options.label.lower(), *usual} - {self.options.completion.lower()}
+
+    def _plain_records(self) -> Records:
+        """Yield the records that `options.skip_rows` leaves, unwrapped, and with several label columns merged."""
+        skipped = [(name, value) for name, each in self.options.skipped_values().items() for value in sorted(each)]
+        self._skipped = Counter(dict.fromkeys(skipped, 0))
+        for where, written in self._source:
+            if tool_layouts.is_further_header(written):
+                self.report(f"left out {where}, which describes the columns")
+                continue
+            try:
+                record = tool_layouts.flatten(written, self._label_names)
+            except (ValueError, RecursionError) as error:
+                raise InvalidDataError(f"{where}: {error}") from error
+            if reasons := [(name, value) for name, value in skipped if values.to_name(record.get(name)) == value]:
+                self._skipped.update(reasons)
+                continue
+            try:
+                merged = labels.merge_indicators(record, self.options.label)
+            except ValueError as error:
+                raise _invalid(where, self.options.label, error) from error
+            yield where, merged
+
+    def _require_skipped_rows(self) -> None:
+        """A mistyped value would count as a decision about its flag, and the flagged rows would be trained on."""
+        for (name, value), count in self._skipped.items():
+            if not count:
+                raise no_effect("--skip-rows", f"row whose {name!r} is {value!r}")
 
     def _scan_label_lists(self, name: str, kind: Kind) -> tuple[str, ...]:
         """Return the classes of a column with several per row. How to split it is known only after the first pass."""
         separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else None
+        if separator and self.profiles[name].counts["nested"]:
+            separator = ""  # beside real lists, "Food, drink" is one class
         found = self._label_lists[name] = labels.LabelLists(separator, is_set=kind == "categories")
         empty = 0
         for where, record in self._records("scanned the labels of"):

@@ -11,6 +11,7 @@ import numpy as np
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.data.sampler import Sampler
+from hydra_node.compute.data.samples import split_order
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
@@ -21,6 +22,7 @@ from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
 from hydra_node.models.huggingface import base_model, tasks
 from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
 from hydra_node.models.huggingface.warm_start import PROGRESS_SECONDS, warm_start
 from hydra_node.models.hyperparameters import (
     finetuning_defaults,
@@ -86,6 +88,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
 
     with split_rows(_encode_rows(preprocessor, data, rows, group_of), wanted, options, note) as split:
         dataset, lengths = store_samples(ipfs, feeds, split.samples, data.license_name)
+    stored = sharded.open_dataset(ipfs, dataset)
+    [shown] = stored.take(split_order(options.seed, len(stored)).indices(split.held_out, split.held_out + 1).tolist())
     if rows < len(data) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
 
@@ -122,13 +126,13 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         lengths=lengths,
         targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
         files=files,
+        sample=preprocessor.describe(shown),
         max_lr=0.0 if options.lr else defaults.max_lr,
     )
     if from_scratch or task.traits.label_kind != "category":
         return drafted
 
     # Fit a classifier's output layer, and score it beside a baseline.
-    stored = sharded.open_dataset(ipfs, dataset)
     with naming_the_architecture(drafted):
         started = warm_start(model, drafted, stored, note, has_new_head=not base_model.has_head(folder, task, names))
     if started.is_fitted:
@@ -191,6 +195,7 @@ def _encode_rows(
 ) -> Iterator[EncodedRow]:
     """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
     is_empty = True
+    readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
     for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
         try:
             with pretrained.library_errors("preprocess it"):
@@ -202,8 +207,10 @@ def _encode_rows(
             ) from error
         if samples:
             is_empty = False
+            readability.add(index, row, samples)
             numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
             yield EncodedRow(numbered, preprocessor.fingerprints(samples), group_of(index))
+    readability.conclude(preprocessor.note)
     for change, rows in preprocessor.changes.items():
         preprocessor.note(f"{pluralize(rows, 'row')} {change}")
     if is_empty:

@@ -56,10 +56,12 @@ def infer_schema(
     inputs = features.encoded_columns(columns)
     labels = with_role(columns, "label")
     if labels and labels[0].kind != "category":
+        has_lists = table.profiles[labels[0].name].first.keys() & {"nested", "array"}
+        as_classes = "give each row one class" if has_lists else "pass --label-kind category if these are classes"
         raise InvalidDataError(
             f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
             expected="one class per item in a campaign",
-            remedy=f"name another --label, pass --label-kind category if these are classes, or --drop {labels[0].name}",
+            remedy=f"name another --label, {as_classes}, or --drop {labels[0].name}",
         )
     if new_classes and not labels:
         raise no_effect("--new-class", "labels")
@@ -116,6 +118,7 @@ def located_items(table: Table, schema: ItemSchema) -> list[tuple[str, items.Ite
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
     matched = _match_columns(table, schema.typed_columns())
     _require_named_columns(table.options, matched)
+    table.check_flags(matched)
     table.screen(matched)  # before any note repeats a category's name
     extra = [name for name in table.profiles if name not in matched]
     if extra:

@@ -227,3 +227,39 @@ def test_lora_teaches_a_base_model_to_end_its_turn(ipfs, sponsor, tmp_path, is_t
     ids, labels = (torch.from_numpy(samples.read_all().tensors[name]).long() for name in ("input", "label"))
     loss = tuned(ids.clamp(min=0), labels=labels).loss.item()
     assert loss == pytest.approx(evaluate(program, parameters, samples).loss, rel=0.02)
+
+
+EARLIER = [turn("user", "Hi"), turn("assistant", "Ho")]
+
+
+@pytest.mark.parametrize(
+    ("row", "earlier"),
+    [
+        ({"instruction": "A", "input": "B", "output": "C"}, ""),
+        ({"instruction": "A", "context": "B", "response": "C", "category": "qa"}, ""),
+        ({"question": "A\n\nB", "answer": "C", "history": []}, ""),
+        ({"User": "A\n\nB", "Assistant": "C"}, ""),
+        ({"prompt": "A\n\nB", "completion": "C", "label": True}, ""),
+        ({"thread": [{"role": "prompter", "text": "A\n\nB"}, {"role": "assistant", "text": "C", "weight": 1}]}, ""),
+        *(
+            ({"query": "A\n\nB", "response": "C", "history": history}, "<user>Hi</s><assistant>Ho</s>")
+            for history in ([["Hi", "Ho"]], '[["Hi", "Ho"]]', EARLIER, [EARLIER[0], EARLIER[1] | {"weight": 0}])
+        ),
+    ],
+)
+def test_every_layout_gives_the_same_messages_and_the_plan_shows_them(sponsor, row, earlier):
+    sponsor.save(CHAT_TEMPLATE)
+    row = row | {"system": "S"}
+    assert sponsor.targets(row) == ["C</s>"]
+    assert sponsor.draft([row]).sample == rf"<system>S</s>{earlier}<user>A\n\nB</s><assistant>[[C</s>]]"
+
+
+def test_a_model_without_a_template_reads_the_system_prompt_too(sponsor):
+    sponsor.save(None)
+    assert sponsor.draft([{"system": "S", "prompt": "A", "completion": "B"}]).sample == r"<s>S\n\nA\n[[B</s>]]"
+
+
+def test_the_shown_sample_is_truncated_like_the_trained_one_and_cannot_control_a_terminal(sponsor):
+    sponsor.save(CHAT_TEMPLATE)
+    shown = sponsor.draft([{"prompt": "\x1b[2J\u202e", "completion": "b" * 900}]).sample
+    assert shown.isprintable() and len(shown) < 400 and shown.endswith("bbb]]")

@@ -42,7 +42,8 @@ def linear() -> nn.Module:
 def assert_same_gradient(ipfs, spec, module, losses) -> None:
     program = open_program(ipfs, spec)
     computed = FlatModel.of(program).gradient(open_samples(ipfs, program).read_all())
-    expected = torch.cat([each.flatten() for each in torch.autograd.grad(losses.mean(), list(module.parameters()))])
+    trainable = [each for each in module.parameters() if each.requires_grad]
+    expected = torch.cat([each.flatten() for each in torch.autograd.grad(losses.mean(), trainable)])
     assert computed.loss == pytest.approx(losses.mean().item(), rel=1e-2)
     assert np.linalg.norm(computed.vector - expected.numpy()) < 1e-2 * expected.norm()
 
@@ -152,3 +153,29 @@ def test_a_penalty_on_the_original_module_is_not_taken_for_a_constant(ipfs):
     original = linear()
     with pytest.raises(HydraError, match="requires grad"):
         plan(ipfs, original, lambda *given: classify(*given) + original.weight.square().sum(), {"x": X, "y": Y})
+
+
+@pytest.mark.slow
+def test_a_loss_may_switch_its_adapters_off_for_a_reference(ipfs, tmp_path):
+    import peft
+    import transformers
+
+    from tests.support.training.pretrained import save_model
+
+    base = transformers.AutoModelForCausalLM.from_pretrained(save_model("llama", tmp_path), dtype=torch.float32)
+    module = peft.get_peft_model(base, peft.LoraConfig(target_modules="all-linear", init_lora_weights=False)).eval()
+
+    def margin(model, batch):
+        def likelihood(ids):
+            logits = model(ids, use_cache=False).logits[:, :-1]
+            return -functional.cross_entropy(logits.mT, ids[:, 1:], reduction="none").sum(1)
+
+        return likelihood(batch["chosen"]) - likelihood(batch["rejected"])
+
+    def loss(model, batch):
+        with torch.no_grad(), model.disable_adapter():
+            reference = margin(model, batch)
+        return -functional.logsigmoid(margin(model, batch) - reference)
+
+    data = {name: torch.randint(200, (16, 6)) for name in ("chosen", "rejected")}
+    assert_same_gradient(ipfs, plan(ipfs, module, loss, data), module, loss(module, data))

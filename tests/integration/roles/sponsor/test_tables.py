@@ -12,6 +12,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
+from hydra_node.roles.sponsor.jobs.local import plan_locally
 
 
 def train(tmp_path, **request):
@@ -83,3 +84,12 @@ def test_images_are_previewed_with_a_logistic_regression(ipfs):
     data = sharded.write(ipfs, columns, rows, license_name="none")
     preview = draft_model(ipfs, "cnn", data, TrainingOptions(), print).preview
     assert (preview.baseline, preview.method, preview.fitted_samples) == (1, "logistic regression", 36)
+
+
+@pytest.mark.slow
+def test_a_local_plan_may_read_coordinates_and_shows_a_row(tmp_path):
+    rows = "".join(f"{n},48.{n}123,{'ab'[n % 2]}\n" for n in range(40))
+    (tmp_path / "homes.csv").write_text("_index,latitude,label\n" + rows)
+    request = JobRequest(model="mlp", data=tmp_path / "homes.csv")
+    client = Client(Config(home=tmp_path))
+    assert "sample:   latitude=48.0123 -> [[a]]" in plan_locally(client.session, request).message

@@ -1,6 +1,7 @@
 """Each task goes from a file to an export that plain transformers scores and runs, with tiny models."""
 
 import json
+import re
 
 import pytest
 import transformers
@@ -162,3 +163,29 @@ def test_the_demo_shows_outputs_for_held_out_rows(ipfs, draft, tmp_path, model, 
     (folder / "model").symlink_to("initial")
     shown = finetune._compare(folder, ipfs, spec, is_bundled=False)
     assert shown and all(answers[text] == expected and before == after for text, expected, before, after in shown)
+
+
+AMHARIC = "ውሃው ዛሬ ንጹህ ነው"
+
+
+@pytest.mark.parametrize(
+    ("model", "row", "column", "shown"),
+    [
+        ("bert", {"text": "good film"}, "text", r"\[CLS] good film \[SEP] -> \[\[[ab]]]"),
+        ("bert", {"text": "good", "label": 7.5}, "text", r".* -> \[\[7.5]]"),
+        ("bert", {"text": "good", "label": ["a", "b"]}, "text", r".* -> \[\[a, b]]"),
+        ("bert", {"tokens": "very very good film", "label": "O O O B-X"}, "tokens", r".* film\[\[B-X]] \[SEP]"),
+        ("t5", {"src": "very good film " * 9, "tgt": "yes"}, "tgt", r".*film \[SEP] -> \[\[.*yes.*]]"),
+    ],
+)
+def test_a_sample_is_shown_unless_one_language_is_unreadable(draft, model, row, column, shown):
+    rows = [{"label": label} | row if model == "bert" else row for label in "ab" * 30]
+    assert re.fullmatch(shown, draft(model, rows).sample)
+    unreadable = [rows[0] | {column: AMHARIC}]
+    draft(model, rows + unreadable)  # one stray row stops nothing
+    with pytest.raises(HydraError, match=f"6 of 66 rows.*row 61, column '{column}'.*multilingual model.*--model"):
+        draft(model, rows + unreadable * 6)
+
+
+def test_emoji_do_not_make_a_text_unreadable(draft):
+    assert "[UNK] [UNK]" in draft("bert", [{"text": "good 🎉 🎉 🎉", "label": label} for label in "ab" * 9]).sample

@@ -12,6 +12,7 @@ from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows
 from hydra_node.roles.sponsor.jobs.evaluate.results import BaselineComparison, Estimate, Metric, Outcome
+from tests.support.ipfs.datasets import create, write_files
 
 
 def summarize(names, scores, baseline=None, metric=Metric.ACCURACY):
@@ -117,3 +118,10 @@ def test_all_classes_that_fail_alike_are_suggested():
     weak = zip(groups.by_name("label", list(right)), (each.score for each in slices), strict=True)
     column = Column("label", "category", names=tuple(right))
     assert wanted.suggest(weak, overall.score.value, [column]) == ["label=a", "label=b"]
+
+
+@pytest.mark.parametrize(("rows", "is_fair"), [(10, True), (9, True), (30, True), (3, False)])
+def test_balancing_is_suggested_only_for_a_small_group(tmp_path, rows, is_fair):
+    training, _ = create(write_files(tmp_path, {"a.csv": "x,label\n" + "1,a\n" * rows + "2,b\n" * 10}))
+    [weakest] = groups.by_name("label", ["a"])
+    assert wanted.has_fair_share(weakest, training) is is_fair

@@ -12,6 +12,7 @@ from torch import Tensor
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.sample_text import mark, shorten
 from hydra_node.models.splitting import fingerprint
 
 Batch = Mapping[str, Tensor]
@@ -66,6 +67,16 @@ class Preprocessor(ABC):
     def special_targets(self) -> tuple[int, ...]:
         """Return the special tokens that the samples so far teach the model to write."""
         return ()
+
+    def describe(self, sample: Row) -> str:
+        """Decode a stored sample to one short line, in which its targets are marked."""
+        return f"{shorten(self._describe_input(sample['input']))} -> {mark(self._describe_label(sample['label']))}"
+
+    def _describe_input(self, values: Any) -> str:
+        return f"(image {list(values.shape)})"
+
+    def _describe_label(self, label: Any) -> str:
+        return str(self.model.config.id2label[label.item()])
 
     def _select(self, kinds: tuple[str, ...], limit: int = 1) -> list[str]:
         """Return the names of the input columns of the given kinds, and report the others as ignored."""

@@ -1,7 +1,6 @@
 """Tasks that write text: the next token with a decoder-only model, or a text for a text with an encoder-decoder."""
 
 import itertools
-import json
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -21,10 +20,12 @@ from hydra_node.models.huggingface.tasks.chat import (
     MaskedTokens,
     response_indices,
 )
+from hydra_node.models.huggingface.tasks.prompts import Dialogue, to_dialogue
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import MAX_TRAINED_TOKENS
+from hydra_node.models.sample_text import describe_tokens
 from hydra_node.models.splitting import fingerprint
 
 
@@ -32,21 +33,22 @@ class LanguageModeling(TextPreprocessor):
     """Tokenizes plain text, prompts with completions, or conversations. Only the responses are targets."""
 
     def prepare(self) -> list[Feed]:
-        pair = [column.name for role in ("prompt", "completion") for column in with_role(self.columns, role)]
-        self._inputs = pair or self._select(("text", "messages"))
+        used = [column for column in self.columns if column.role != "unused"]
+        needs_template = any(column.kind == "messages" or column.role == "tools" for column in used)
+        self._is_plain_text = not (needs_template or with_role(used, "completion"))
+        if self._is_plain_text:
+            [self._text] = self._select(("text",))
         feeds = super().prepare()
         added = self.processor.added_tokens_decoder
         self._markers = {token: each.content for token, each in added.items() if each.content.strip()}
         self._marker_targets = Counter[int]()
         self._has_tool_calls = False
-        chat = any(column.kind == "messages" and column.name in self._inputs for column in self.columns)
-        if chat and not self.processor.chat_template:
+        if needs_template and not self.processor.chat_template:
             self.note("the model has no chat template; using a plain one, which is exported with the model")
             self.processor.chat_template = PLAIN_CHAT_TEMPLATE
-        if chat or pair:
+        if not self._is_plain_text:
             layout = "the chat template" if self.processor.chat_template else "a newline (unless they have whitespace)"
             self.note(f"prompts and responses are joined by {layout}; only responses count toward the loss")
-        self._is_plain_text = not (chat or pair)
         if self.processor.chat_template and not self._is_plain_text:
             self._stop_at_end_of_turn()
         elif self.processor.eos_token_id is not None:
@@ -54,17 +56,21 @@ class LanguageModeling(TextPreprocessor):
         return feeds
 
     def encode(self, row: Row) -> Iterator[Row]:
-        *prompts, last = (row[name] or "" for name in self._inputs)
-        if not last:
+        dialogue = to_dialogue(self.columns, row)
+        if self._is_plain_text and row[self._text]:
+            yield from self._plain(row[self._text])
+        elif not dialogue.completion:
             self.changes["skipped because the text or response is empty"] += 1
-        elif isinstance(last, str) and not prompts:
-            yield from self._plain(last)
         elif self.processor.chat_template:
-            yield from self._conversation(row, _messages("user", prompts), _messages("assistant", [last]))
+            yield from self._conversation(dialogue)
         else:
-            prompt = "\n\n".join(filter(None, prompts))
-            prompt += "" if prompt[-1:].isspace() or last[:1].isspace() else "\n"
-            yield from self._masked(self._tokenize_document(prompt, last))
+            prompt, response = dialogue.as_texts()
+            prompt += "" if prompt[-1:].isspace() or response[:1].isspace() else "\n"
+            yield from self._masked(self._tokenize_document(prompt, response))
+
+    def describe(self, sample: Row) -> str:
+        is_target = [False, *(sample["label"][1:] != IGNORE_INDEX)]  # nothing predicts the first token
+        return describe_tokens(self.processor, sample["input"].tolist(), is_target)
 
     def fingerprints(self, samples: Sequence[Row]) -> list[int]:
         """Return those of a text's windows, or else those of the prompts, beginning with the last response's."""
@@ -151,19 +157,14 @@ class LanguageModeling(TextPreprocessor):
             self._count_targets(window[1:])
             yield self._sample(window, window)
 
-    def _conversation(self, row: Row, prompt: list[ChatMessage], completion: list[ChatMessage]) -> Iterator[Row]:
-        messages = [*prompt, *completion]
-        context = {column.role: row[column.name] for column in self.columns}
-        system = ChatMessage(role="system", content=context.get("system") or "")
-        if system["content"] and messages[0] != system:
-            messages = [system, *messages]
-        prompt_length = len(messages) - len(completion)
+    def _conversation(self, dialogue: Dialogue) -> Iterator[Row]:
+        messages = [*dialogue.prompt, *dialogue.completion]
+        prompt_length = len(dialogue.prompt)
         turns = response_indices(messages, prompt_length)
         if not turns:
             self.changes["skipped because no assistant message follows a prompt"] += 1
             return
-        tools = json.loads(context["tools"]) if context.get("tools") else None
-        conversation = Conversation(self.processor, messages[: turns[-1] + 1], tools, prompt_length)
+        conversation = Conversation(self.processor, messages[: turns[-1] + 1], dialogue.tools, prompt_length)
         for part in sorted(conversation.find_omissions()):
             self.changes[f"with {part} that the model's chat template leaves out"] += 1
         self._stop_after_tool_calls(conversation)
@@ -190,33 +191,23 @@ class LanguageModeling(TextPreprocessor):
         self._marker_targets.update(token for token in targets if token in self._markers)
 
 
-def _messages(role: str, values: Sequence[Any]) -> list[ChatMessage]:
-    """Return the conversations among `values`, followed by one message with the texts among them."""
-    messages = [message for value in values if isinstance(value, list) for message in value]
-    texts = [value for value in values if isinstance(value, str)]
-    return messages + ([{"role": role, "content": "\n\n".join(filter(None, texts))}] if texts else [])
-
-
 class SequenceToSequence(TextPreprocessor):
     """Tokenizes the prompt for the encoder, and the completion for the decoder."""
 
     def prepare(self) -> list[Feed]:
-        self._prompts = with_role(self.columns, "prompt")
-        completions = with_role(self.columns, "completion")
-        if not self._prompts or not completions or any(each.kind != "text" for each in self._prompts + completions):
+        has_turns = any(column.kind == "messages" or column.role == "tools" for column in self.columns)
+        if has_turns or not with_role(self.columns, "prompt") or not with_role(self.columns, "completion"):
             raise InvalidRequestError(
                 "an encoder-decoder model needs a source text and a target text",
                 remedy="name the columns with --prompt and --completion, or choose a decoder-only --model",
             )
-        self._completion = completions[0].name
         self._longest_target = 0
         feeds = super().prepare()
         self._added_ids = self.processor("")["input_ids"]
         return feeds
 
     def encode(self, row: Row) -> Iterator[Row]:
-        source = "\n\n".join(row[column.name] for column in self._prompts if row[column.name])
-        target = row[self._completion]
+        source, target = to_dialogue(self.columns, row).as_texts()
         if not source or not target:
             self.changes["skipped because the source or target is empty"] += 1
             return
@@ -236,6 +227,9 @@ class SequenceToSequence(TextPreprocessor):
 
     def label_feed(self) -> Feed:
         return token_label_feed(len(self.model.get_output_embeddings().weight))
+
+    def _describe_label(self, label: Any) -> str:
+        return str(self.processor.decode(label.tolist()))
 
     def _without_added_tokens(self, text: str) -> str:
         """Remove a BOS or EOS token that a text spells out, if the tokenizer adds it anyway."""

@@ -16,6 +16,7 @@ from hydra_node.models.huggingface.tasks.base import Batch, required
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import Task
+from hydra_node.models.sample_text import mark, shorten
 
 
 class TextClassification(TextPreprocessor):
@@ -79,6 +80,9 @@ class MultiLabel(TextClassification):
         applies[super().label(row)] = 1
         return applies
 
+    def _describe_label(self, label: Any) -> str:
+        return ", ".join(self.model.config.id2label[index] for index in np.flatnonzero(label))
+
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
         logits = model(**text_inputs(model, batch)).logits
@@ -109,6 +113,10 @@ class Regression(TextClassification):
     def label(self, row: Row) -> Any:
         scale, offset = self.output_scaling
         return (required(row, self._column.name) - offset) / scale
+
+    def _describe_label(self, label: Any) -> str:
+        scale, offset = self.output_scaling
+        return f"{label.item() * scale + offset:.6g}"
 
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:
@@ -146,6 +154,13 @@ class Tagging(TextPreprocessor):
             self.changes["with words that have no token, whose tags are left out"] += 1
         self.targets += tagged
         yield self._sample(encoded["input_ids"], labels)
+
+    def describe(self, sample: Row) -> str:
+        parts = []
+        for token, tag in zip(sample["input"].tolist(), sample["label"].tolist(), strict=True):
+            marked = "" if tag == IGNORE_INDEX else mark(self.model.config.id2label[tag])
+            parts.append(self.processor.decode([token]).strip() + marked)
+        return shorten(" ".join(parts))
 
     @staticmethod
     def loss(model: Any, batch: Batch) -> dict[str, Tensor]:

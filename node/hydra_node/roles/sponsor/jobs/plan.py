@@ -50,6 +50,7 @@ class JobPlan(NamedTuple):
         input_bytes: Size of the program and the dataset.
         working_bytes: Memory that computing a gradient takes, beyond the weights and the optimizer's state.
         has_rounded_weights: Whether frozen weights had to be rounded to 8 bits to fit the memory.
+        sample: One decoded sample with its targets marked. Empty for the sponsor's own module.
         preview: The scores of the initial model and of a baseline, if the task has one and samples are held out.
     """
 
@@ -67,6 +68,7 @@ class JobPlan(NamedTuple):
     input_bytes: int
     working_bytes: int
     has_rounded_weights: bool
+    sample: str
     preview: Preview | None
 
 
@@ -141,7 +143,7 @@ def plan(
         report(Busy("waiting for the trace of the model and its comparison with PyTorch"))
         program, check = compiler.compile_draft(ipfs, draft, options, folder, note, ceiling_bytes=ceiling_bytes)
         program_cid = ipfs.add(folder)
-        preview = draft.preview
+        sample, preview = draft.sample, draft.preview
         del draft  # its weights are about to be loaded again, as a trainer would load them
         release_freed_memory()
 
@@ -189,6 +191,7 @@ def plan(
             input_bytes=input_bytes(ipfs, spec),
             working_bytes=profiler.working_bytes(model.program),
             has_rounded_weights=Encoding.INT8 in program.manifest.encodings.values(),
+            sample=sample,
             preview=preview,
         )
 

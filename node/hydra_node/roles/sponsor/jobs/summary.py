@@ -15,7 +15,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.spec import TrainingSpec, describe_model, job_title, vector_format
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Plan, Topic
-from hydra_node.models import phones
+from hydra_node.models import phones, sample_text
 from hydra_node.protocol.jobs.deterrence import describe_guarantee
 from hydra_node.protocol.jobs.estimate import RELAYED_SHARE, ResourceEstimate, estimate, fully_seated, relay_seconds
 from hydra_node.protocol.jobs.pricing import MAX_FEE_PERCENT
@@ -133,6 +133,7 @@ def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
         "title": job_title(spec),
         "model": describe_model(spec),
         "data": f"{plan.train:,} training and {plan.validation:,} validation samples; {publicity}",
+        "sample": f"{plan.sample}  ({sample_text.LEGEND})" if plan.sample else "",
         "balance": _describe_balance(plan),
         "training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples "
         f"({epochs:.3g} epochs) in micro-batches of up to {plan.micro_batch}, learning rate {spec.optimizer.lr:g}",

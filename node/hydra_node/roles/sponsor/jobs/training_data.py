@@ -1,7 +1,6 @@
 """Turn the sources that a job names into its one dataset."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 
 from hydra_node.datasets import combining, importing, sharded
 from hydra_node.datasets.columns import Column, with_role
@@ -35,8 +34,8 @@ def gather(
     parts = {name: importing.open_readable(ipfs, cid) for name, cid in cids.items() if cid}
     for name in [each for each in sources if each not in parts]:
         like = next((first.used_columns() for first in parts.values()), ())
-        reading = _without_drop(options, like) if like else options
-        cid = importing.create(ipfs, sources[name], reading, license_name=license_name, report=report, like=like)
+        _check_drop(options, like)
+        cid = importing.create(ipfs, sources[name], options, license_name=license_name, report=report, like=like)
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
         [only] = parts.values()
@@ -55,12 +54,11 @@ def warn_of_unread_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[
         report(Notice(text, Topic.COLUMN_PUBLISHED))
 
 
-def _without_drop(options: ReadOptions, like: tuple[Column, ...]) -> ReadOptions:
-    """Only the first source's columns are read from the others, which need not have the dropped ones."""
+def _check_drop(options: ReadOptions, like: tuple[Column, ...]) -> None:
+    """Raise InvalidOptionError if `--drop` names a column that an earlier source has settled."""
     for column in like:
         if column.name in options.drop:
             raise InvalidOptionError(
                 f"--drop cannot remove {column.name!r} from a campaign's data or a dataset",
                 remedy="first make a copy without it: hydra-node dataset create SOURCE --drop COLUMN",
             )
-    return replace(options, drop=())

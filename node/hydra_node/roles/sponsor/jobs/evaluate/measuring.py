@@ -37,6 +37,7 @@ class _Run(NamedTuple):
     predictions: list[Prediction]
     warnings: list[str]
     balanced_by: Sequence[str]
+    training: sharded.DatasetReader | None
 
     def scores(self) -> statistics.Scores:
         if not self.rows.classes:
@@ -102,10 +103,14 @@ def _run(ipfs: IpfsClient, model: TrainedModel, recipe: KnownRecipe, rows: Holdo
         saving.save_model(program, trained_model.read_trained(ipfs, model, program), folder, is_own=model.is_own)
         predictions = predict(folder, recipe, iter(rows))
     try:
-        warnings = rows.warnings(rows.count_in(sharded.open_dataset(ipfs, Cid.parse(model.spec.provenance.dataset))))
+        training = sharded.open_dataset(ipfs, Cid.parse(model.spec.provenance.dataset))
+        warnings = rows.warnings(rows.count_in(training))
     except HydraError as error:  # validators keep only the preprocessed samples
+        training = None
         warnings = [*rows.warnings(0), f"it is unknown whether the test rows were trained on: {error.what}"]
-    return _Run(model.job_id, metric_of(recipe), rows, predictions, warnings, model.spec.provenance.balanced_by)
+    return _Run(
+        model.job_id, metric_of(recipe), rows, predictions, warnings, model.spec.provenance.balanced_by, training
+    )
 
 
 def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | None) -> Outcome:
@@ -120,7 +125,9 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
     conditions = {part.name: part.conditions for part in parts}
     balance_by = []
     if large and run.metric.sign * (overall.score.value - large[0].score.value) > 0:
-        balance_by = wanted.suggest_balance(conditions[large[0].name], run.balanced_by)
+        weakest = conditions[large[0].name]
+        if run.training is None or not wanted.has_fair_share(weakest, run.training):
+            balance_by = wanted.suggest_balance(weakest, run.balanced_by)
 
     confusion = None
     weak = []

@@ -3,10 +3,13 @@
 import csv
 import io
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 from hydra_node.compute.spec import MAX_BALANCED_COLUMNS
+from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import MISSING_GROUP, Column
+from hydra_node.datasets.readers.values import name_of
 from hydra_node.protocol.campaigns.wants import Condition
 from hydra_node.roles.sponsor.jobs.evaluate.groups import Group
 from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate
@@ -14,6 +17,7 @@ from hydra_node.roles.sponsor.jobs.evaluate.results import Estimate
 _SYNTAX_IN_NAME = re.compile(r"[=<>]|!$|:\s")
 _SYNTAX_IN_VALUE = re.compile(r"^=|\sand\s.*[=<>]|[\s+]\d+%$")
 _MAX_SUGGESTED = 3
+_FAIR_SHARE = 0.75  # of the mean size of the groups
 
 
 def suggest(weakest_first: Iterable[tuple[Group, Estimate]], overall: float, columns: Sequence[Column]) -> list[str]:
@@ -46,6 +50,17 @@ def suggest_balance(weakest: Group, balanced_by: Sequence[str]) -> list[str]:
     if not further or len(columns) > MAX_BALANCED_COLUMNS or not all(map(str.isprintable, columns)):
         return []
     return columns
+
+
+def has_fair_share(group: Group, training: sharded.DatasetReader) -> bool:
+    """Return whether the training data shows that a group is too large to gain much from balancing."""
+    values_by_name = {each.subject: each.value for each in group if each.comparison == "="}
+    columns = [column for column in training.columns if column.name in values_by_name]
+    if len(columns) < len(values_by_name):
+        return False  # only the sponsor's file has that column
+    sizes = Counter(tuple(name_of(each, row[each.name]) or MISSING_GROUP for each in columns) for row in training)
+    size = sizes[tuple(values_by_name[each.name] for each in columns)]
+    return size * len(sizes) >= _FAIR_SHARE * sizes.total()
 
 
 def is_checkable(condition: Condition, columns: Sequence[Column]) -> bool:

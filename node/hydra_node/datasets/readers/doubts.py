@@ -1,0 +1,142 @@
+"""Refuse an assignment of roles that would lose something, with the options that settle the question either way."""
+
+from collections.abc import Iterator
+
+from hydra_node.datasets import headings
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.errors import InvalidDataError, spell_option
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, row_flags
+from hydra_node.datasets.readers.column_roles import Profiles, Roles
+from hydra_node.datasets.readers.profile import ColumnProfile
+from hydra_node.datasets.readers.row_flags import FlagScope
+
+_MAIN_TEXT = r"(text|sentence|question)(\d|_[ab])?|tweet|utterance|document|premise"
+_TEXT_OR_REMARK = r"review|content|comment|message|body"
+_METADATA = r"source|lang(uage)?|dialect|locale|author|speaker|licen[cs]e|domain|url|title|year|date|split|meta(data)?"
+_PART_OF_PROMPT = r"history|choices|options|(option|choice)_?\w|[a-d]|contexts?|passages?|documents|schema"
+_SHOWN_VALUES = 8
+
+
+def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted: set[str]) -> None:
+    """Raise InvalidDataError if the inferred `roles` leave out usable columns, or may take bookkeeping as an input.
+
+    Args:
+        profiles: The statistics of each column that the user has not dropped.
+        roles: The kind and role of each column that training would use.
+        options: The user's choices. Columns that the user has named are no guess.
+        omitted: The columns that are known to be bookkeeping.
+    """
+    if options.text or options.image or options.prompt or options.messages:
+        return
+    suspects = [name for name in bookkeeping.suspect(profiles) if name not in options.use]
+    inputs = [name for name, (_, role) in roles.items() if role == "input"]
+    doubtful = [name for name in suspects if name in inputs]
+    if doubtful and len(profiles.keys() - suspects) > 1:  # beside only the label, there is nothing to choose
+        raise InvalidDataError(
+            f"the model would read what look like row numbers or timestamps: {abbreviate(doubtful)}",
+            remedy=f"pass {spell_option('--drop', *doubtful)} to leave them out, "
+            f"or {spell_option('--use', *doubtful)} to learn from them",
+        )
+    settled = {*roles, *omitted, *suspects, *options.keep, *options.skipped_values()}
+    unused = {name: each for name, each in profiles.items() if name not in settled}
+    texts = [name for name in inputs if roles[name][0] == "text"]
+    if _has_responses(roles):
+        _check_prompt(unused, roles)
+    elif texts and any(role == "label" for _, role in roles.values()):
+        _check_labeled_text(unused, texts)
+    elif texts:
+        _check_plain_text(unused, texts[0])
+
+
+def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> Iterator[InvalidDataError]:
+    """Yield an error for each column that marks rows as unfit for training, unless the user has decided about it."""
+    decided = {*options.drop, *options.use, *options.skipped_values()}
+    unused_scope = FlagScope.RESPONSE if _has_responses(roles) else FlagScope.UNUSED
+    for name, profile in profiles.items():
+        kind, role = roles.get(name, ("text", "unused"))
+        is_table_input = role == "input" and kind in ("number", "category")
+        if name in decided or not (role == "unused" or is_table_input):
+            continue
+        against = row_flags.objections(name, profile.names, FlagScope.INPUT if is_table_input else unused_scope)
+        if against:
+            skip = spell_option("--skip-rows", *(f"{name}={value}" for value in against[:_SHOWN_VALUES]))
+            remedy = f"pass {skip} to leave those rows out, or {spell_option('--drop', name)} to train on every row"
+            pair = [
+                each for each, assigned in roles.items() if assigned in (("text", "prompt"), ("text", "completion"))
+            ]
+            if is_table_input:
+                remedy += f", or {spell_option('--use', name)} to keep it as an input"
+            elif len(pair) == 2 and len(profile.names) > 1:
+                remedy += f", or {spell_option('--text', ','.join(pair))} {spell_option('--label', name)} to predict it"
+            yield InvalidDataError(
+                f"column {name!r} marks rows with {abbreviate(against)}, but they would count like all others",
+                remedy=remedy,
+            )
+
+
+def _has_responses(roles: Roles) -> bool:
+    return any(kind == "messages" or role == "completion" for kind, role in roles.values())
+
+
+def _check_prompt(unused: Profiles, roles: Roles) -> None:
+    """A response may depend on a further text, such as a passage. Without it, the model would learn to invent."""
+    prompts = [name for name, (_, role) in roles.items() if role == "prompt"]
+    lost = []
+    for name, profile in unused.items():
+        # Alpaca's `text` repeats the other columns, as does a `prompt` beside a conversation.
+        is_further_text = prompts and profile.is_prose and not headings.matches(f"text|{_METADATA}", name)
+        if is_further_text or (profile.first and headings.matches(_PART_OF_PROMPT, name)):
+            lost.append(name)
+    if not lost:
+        return
+    include = "write them into the prompts"
+    if prompts and all(unused[name].scalars for name in lost):
+        completions = [name for name, (_, role) in roles.items() if role == "completion"]
+        prompt = spell_option("--prompt", ",".join([*prompts, *lost]))
+        include = f"pass {prompt} {spell_option('--completion', *completions)} to add them to the prompt"
+    raise InvalidDataError(
+        f"the responses may depend on columns that the model would not read: {abbreviate(lost)}",
+        remedy=f"{include}, or pass {spell_option('--drop', *lost)} to leave them out",
+    )
+
+
+def _check_labeled_text(unused: Profiles, texts: list[str]) -> None:
+    """A model reads either texts or a table. In a survey, the one free text is seldom what matters."""
+    further_texts = [name for name, profile in unused.items() if profile.is_prose and not profile.has_dates]
+    answers = [name for name, each in unused.items() if _is_usable(each) and not headings.matches(_METADATA, name)]
+    is_only_a_group = len(answers) == 1 and headings.matches(_TEXT_OR_REMARK, texts[0])
+    if answers and not is_only_a_group and not headings.matches(_MAIN_TEXT, texts[0]):
+        lost = answers
+        alternative = f"{spell_option('--drop', *texts, *further_texts)} to learn from the other columns"
+    elif further_texts and len(texts) == 1:
+        lost = further_texts
+        alternative = f"{spell_option('--text', f'{further_texts[0]},{texts[0]}')} to read both"
+    else:
+        return
+    raise InvalidDataError(
+        f"cannot tell which column is the input: reading {abbreviate(texts)} would leave out {abbreviate(lost)}",
+        remedy=f"pass {spell_option('--text', ','.join(texts))} to read only that, or {alternative}",
+    )
+
+
+def _check_plain_text(unused: Profiles, text: str) -> None:
+    """A label or a response with an unusual name would silently turn the task into continuing the text."""
+    others = {name: each for name, each in unused.items() if not headings.matches(_METADATA, name)}
+    is_corpus = any(headings.matches("url", name) for name in unused)  # whose further columns describe the crawl
+    for name, profile in others.items():
+        if is_corpus or profile.has_dates:
+            continue
+        if profile.is_prose:
+            learn = f"{spell_option('--prompt', text)} {spell_option('--completion', name)}"
+        elif 1 < len(profile.names) <= min(profile.max_names, profile.scalars / 2):
+            learn = spell_option("--label", name)
+        else:
+            continue
+        raise InvalidDataError(
+            f"cannot tell whether column {name!r} is what the model should predict",
+            remedy=f"pass {learn} to predict it, or {spell_option('--text', text)} to train on plain text",
+        )
+
+
+def _is_usable(profile: ColumnProfile) -> bool:
+    return profile.kind == "array" or (profile.kind in ("number", "category") and len(profile.names) > 1)

@@ -1,0 +1,89 @@
+"""Refuse texts that a tokenizer turns mostly into its unknown token, as an English one does with Amharic.
+
+Letters are counted, and not tokens: one unknown token may stand for a whole sentence, or only for an emoji. Each text
+counts by itself, so that a readable language or prompt does not hide an unreadable one.
+"""
+
+import unicodedata
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.models.options import InvalidRequestError, Note
+from hydra_node.models.sample_text import shorten
+
+MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+MULTILINGUAL_DECODER = "Qwen/Qwen2.5-0.5B"
+_STRAY_SHARE = 0.01
+_STRAY_ROWS = 4
+_CHECKED_CHARACTERS = 20_000
+
+
+@dataclass
+class ReadabilityCheck:
+    """Counts the rows that have an unreadable text. `add` every row, and then call `conclude`.
+
+    Attributes:
+        tokenizer: A transformers tokenizer. An image processor has no unknown token, and passes.
+        columns: The columns that training uses.
+    """
+
+    tokenizer: Any
+    columns: Sequence[Column]
+    _rows: int = 0
+    _unreadable: int = 0
+    _example: str = ""
+
+    def add(self, index: int, row: Row, samples: Sequence[Row]) -> None:
+        """Account for the row at `index`, which has become these `samples`."""
+        self._rows += 1
+        unknown = getattr(self.tokenizer, "unk_token_id", None)
+        if unknown is None or unknown == self.tokenizer.eos_token_id:  # GPT-2 names one, but reads any bytes
+            return
+        if not any(isinstance(ids, list) and unknown in ids for sample in samples for ids in sample.values()):
+            return
+        for column, text in self._texts(row):
+            if self._is_unreadable(text[:_CHECKED_CHARACTERS], is_target=column.role == "completion"):
+                self._unreadable += 1
+                self._example = self._example or f"row {index + 1:,}, column {column.name!r} ({shorten(text, 40)})"
+                return
+
+    def conclude(self, note: Note) -> None:
+        """Warn of a few stray rows, and raise InvalidRequestError if there are more."""
+        if not self._unreadable:
+            return
+        finding = (
+            f"the model reads {self._unreadable:,} of {self._rows:,} rows mostly as the unknown token "
+            f"{self.tokenizer.unk_token!r}, such as {self._example}"
+        )
+        are_stray = self._unreadable <= max(_STRAY_ROWS, _STRAY_SHARE * self._rows)
+        if are_stray and 2 * self._unreadable < self._rows:
+            note(f"WARNING: {finding}")
+            return
+        models = f"--model {MULTILINGUAL_DECODER}, which reads every script"
+        if any(column.role == "label" for column in self.columns):
+            models = f"--model {MULTILINGUAL_ENCODER} or the larger {models}"
+        raise InvalidRequestError(finding, remedy=f"choose a multilingual model, such as {models}")
+
+    def _texts(self, row: Row) -> Iterator[tuple[Column, str]]:
+        for column in self.columns:
+            cell = row[column.name]
+            if column.kind == "text":
+                yield column, cell or ""
+            elif column.kind == "words":
+                yield column, " ".join(cell or ())
+            elif column.kind == "messages":
+                yield from ((column, message["content"]) for message in cell or ())
+
+    def _is_unreadable(self, text: str, *, is_target: bool) -> bool:
+        side = "text_target" if is_target else "text"  # a translation model may have a vocabulary for each
+        ids = self.tokenizer(**{side: text}, add_special_tokens=False)["input_ids"]
+        unknown = self.tokenizer.unk_token_id
+        known = self.tokenizer.decode([token for token in ids if token != unknown])
+        return 2 * _count_letters(known) < _count_letters(text)
+
+
+def _count_letters(text: str) -> int:
+    # Decomposed, because some tokenizers split a Korean syllable into its letters.
+    return sum(map(str.isalpha, unicodedata.normalize("NFKD", text)))

@@ -1,0 +1,205 @@
+"""The exports of collection tools are read as they are meant, or refused with remedies that work as printed."""
+
+import csv
+import json
+import re
+import shlex
+
+import pytest
+
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.roles.sponsor.jobs import training_data
+from hydra_validator.scoring.encoders.texts import split_reply
+from tests.support.ipfs.datasets import Memory, create, named_values
+
+ROWS = 30
+NUMBERS = list(range(1, ROWS + 1))
+TIMES = [f"2025-04-{n:02} 09:{n + 10}:17" for n in NUMBERS]
+PROSE = [f"the bus on line {n} was late once again" for n in NUMBERS]
+ANSWERS = {"Your age": [31, 45, 27], "Region": ["north", "south"], "label": ["yes", "no"]}
+TEXTS = {"text": PROSE, "label": ["a", "b"]}
+PAIRS = {"prompt": PROSE, "completion": ["Sorry."]}
+CHAT = [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": "Hello"}]
+
+
+def write(path, columns):
+    """Write ROWS rows, in which each column repeats its values."""
+    rows = [{name: values[n % len(values)] for name, values in columns.items()} for n in range(ROWS)]
+    with path.open("w", encoding="utf-8", newline="") as file:
+        if path.suffix == ".csv":
+            csv.writer(file).writerows([columns, *(row.values() for row in rows)])
+        else:
+            json.dump(rows, file)
+    return path
+
+
+@pytest.fixture
+def read(tmp_path):
+    def read(columns, suffix=".json", **options):
+        return named_values(create(write(tmp_path / f"a{suffix}", columns), keep_unused=False, **options)[0])
+
+    return read
+
+
+def remedies(error):
+    """Yield the `ReadOptions` fields of each run of options in an error's remedy."""
+    for run in re.findall(r"""(?:--[\w-]+ (?:'[^']*'|"[^"]*"|\S+) )+""", error.remedy):
+        words = shlex.split(run)
+        options = {}
+        for flag, value in zip(words[::2], words[1::2], strict=True):
+            name = flag[2:].replace("-", "_")
+            options[name] = (*options.get(name, ()), value) if getattr(ReadOptions, name) == () else value
+        yield options
+
+
+BOOKKEEPING = {
+    "Google Forms": {"Timestamp": [f"2025/04/{n:02} 3:{n + 10}:09 PM GMT+2" for n in NUMBERS]},
+    "in Spanish": {"Marca temporal": [f"2025/04/{n:02} 3:{n + 10}:09 p.\xa0m. GMT-5" for n in NUMBERS]},
+    "in Japanese": {"タイムスタンプ": [f"2025/04/{n:02} 午後3:{n + 10}:09 GMT+9" for n in NUMBERS]},
+    "Microsoft Forms": {"ID": NUMBERS, "Startzeit": TIMES, "Endzeit": TIMES, "E-Mail": ["anonymous"], "Name": [""]},
+    "KoboToolbox": {"start": TIMES, "username": ["ann", "bob"], "_id": NUMBERS, "_status": ["web"], "_index": NUMBERS},
+    "ODK": {"SubmissionDate": TIMES, "meta-instanceID": NUMBERS, "SubmitterID": [4, 5], "Edits": [0, 1]},
+    "REDCap": {"record_id": [1, 2, 3], "redcap_event_name": ["a", "b"], "intake_complete": [2, 1]},
+    "Qualtrics": {
+        "StartDate": ["Start Date", '{"ImportId":"startDate"}', *TIMES],
+        "Duration (in seconds)": NUMBERS,
+        "ResponseId": NUMBERS,
+        "LocationLatitude": [40.7128],
+    },
+    "a spreadsheet": {"S.No.": NUMBERS, "RowNumber": NUMBERS, "id_cliente": NUMBERS},
+}
+
+
+@pytest.mark.parametrize("tool", BOOKKEEPING)
+def test_the_answers_of_a_survey_are_its_inputs(read, tool):
+    found = read(BOOKKEEPING[tool] | ANSWERS, ".csv")
+    assert list(found) == list(ANSWERS)
+    assert len(found["label"]) == (ROWS - 2 if tool == "Qualtrics" else ROWS)
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        {"year": list(range(1990, 2020)), "shop_id": [1, 2], "weight": [0, 70], "status": ["rejected", "open"]},
+        {"timestamp": [f"2025-04-{n:02} 09:00:00" for n in NUMBERS], "device_id": [1, 2], "start": [3, 4]},
+        {"pickup_time": TIMES, "latitude": [37.88], "longitude": [-122.23], "rating": [1, 5], "approved": [0, 1]},
+        {"longitud": [5.123], "lat_ms": [12.345], "NO": [n / 7 for n in NUMBERS]},
+    ],
+)
+def test_ordinary_columns_are_inputs(read, columns):
+    assert list(read(columns | ANSWERS)) == [*columns, *ANSWERS]
+
+
+@pytest.mark.parametrize(
+    ("columns", "outcomes"),
+    [
+        ({"Nambari": NUMBERS} | ANSWERS, [[*ANSWERS], ["Nambari", *ANSWERS]]),
+        ({"Muhuri wa muda": TIMES} | ANSWERS, [[*ANSWERS], ["Muhuri wa muda", *ANSWERS]]),
+        ({"Anything else?": PROSE} | ANSWERS, [["Anything else?", "label"], [*ANSWERS]]),
+        ({"Comment": PROSE} | ANSWERS, [["Comment", "label"], [*ANSWERS]]),
+        ({"title": PROSE} | TEXTS, [[*TEXTS], ["title", *TEXTS]]),
+        ({"text": PROSE, "etiqueta": ["a", "b"]}, [["text", "etiqueta"], ["text"]]),
+        ({"passage": PROSE} | PAIRS, [["prompt", "passage", "completion"], [*PAIRS]]),
+        ({"choices": [["a", "b"]]} | PAIRS, [[*PAIRS]]),
+        ({"lat": [1.2345], "long": [2.3456]} | ANSWERS, [[*ANSWERS], ["lat", "long", *ANSWERS]]),
+        (BOOKKEEPING["KoboToolbox"] | {"_x_latitude": [0.0123]} | ANSWERS, [[*ANSWERS], ["_x_latitude", *ANSWERS]]),
+    ],
+)
+def test_each_remedy_settles_a_doubt(read, columns, outcomes):
+    with pytest.raises(InvalidDataError) as refused:
+        read(columns)
+    assert [list(read(columns, **options)) for options in remedies(refused.value)] == outcomes
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        {"messages": [CHAT], "label": [True, False]},
+        {"messages": [CHAT], "feedback": ["thumbs_up", "thumbs_down"]},
+        {"messages": [CHAT], "metadata": [{"rating": 5}, {"rating": 2}]},
+        PAIRS | {"label": [1, 0]},
+        PAIRS | {"train": [None, False]},
+        TEXTS | {"weight": [1.0, 0.0]},
+        TEXTS | {"was_cancelled": [False, True]},
+        TEXTS | {"answer": ["accept", "reject"]},
+        ANSWERS | {"_validation_status": ["Approved", "Not Approved"]},
+        ANSWERS | {"split": ["train", "test"]},
+    ],
+)
+def test_flagged_rows_need_a_decision(read, columns):
+    with pytest.raises(InvalidDataError, match="marks rows") as refused:
+        read(columns)
+    skipped, *others = (len(read(columns, **options).popitem()[1]) for options in remedies(refused.value))
+    assert (skipped, set(others)) == (ROWS // 2, {ROWS})
+
+
+def test_a_mistyped_value_is_no_decision(read):
+    with pytest.raises(InvalidDataError, match="no row whose 'train' is 'flase'"):
+        read(PAIRS | {"train": [True, False]}, skip_rows=("train=flase",))
+
+
+def test_a_flag_counts_in_a_second_source(tmp_path):
+    files = {"a.csv": TEXTS, "b.csv": TEXTS | {"skip": [0, 1]}}
+    sources = {name: str(write(tmp_path / name, columns)) for name, columns in files.items()}
+    with pytest.raises(InvalidDataError, match=r"b\.csv: column 'skip'"):
+        training_data.gather(Memory(), sources, ReadOptions(), license_name="MIT", report=print)
+
+
+@pytest.mark.parametrize(
+    "flag", [{"weight": 0.5}, {"train": False}, {"label": False}, {"mask": True}, {"annotation": {"rating": 1}}]
+)
+def test_a_flag_on_a_message_is_refused(read, flag):
+    with pytest.raises(InvalidDataError, match="message 2: it has"):
+        read({"messages": [[CHAT[0], CHAT[1] | flag]]})
+
+
+def annotation(*choices, **fields):
+    return {"result": [{"from_name": "label", "value": {"choices": choices}}], **fields}
+
+
+@pytest.mark.parametrize(
+    ("columns", "labels"),
+    [
+        ({"text": PROSE, "label": ["a, c", '{"choices": ["b", "a, c"]}']}, [["a, c"], ["a, c", "b"]]),
+        ({"text": PROSE, "label": ['[{"taxonomy": [["a"]]}]', '[{"taxonomy": [["a", "b"]]}]']}, ["a", "a>b"]),
+        (
+            {"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b", was_cancelled=True)]]},
+            ["a"] * 2,
+        ),
+        ({"text": PROSE, "accept": [["a"], ["b"]], "answer": ["accept"]}, ["a", "b"]),
+    ],
+)
+def test_annotations_become_classes(read, columns, labels):
+    assert read(columns)["label"][:2] == labels
+
+
+@pytest.mark.parametrize(
+    ("columns", "reason"),
+    [
+        ({"text": PROSE, "label": ['[{"start": 4, "end": 7, "labels": ["X"]}]']}, "spans"),
+        ({"text": PROSE, "entities": [[[4, 7, "X"]]]}, "spans"),
+        ({"text": PROSE, "label": ["a#b", "a", "b"]}, "one class or several"),
+        ({"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b")]]}, "disagree"),
+    ],
+)
+def test_other_annotations_are_refused(read, columns, reason):
+    with pytest.raises(InvalidDataError, match=reason):
+        read(columns)
+
+
+def test_a_response_that_resembles_an_annotation_is_unchanged(read):
+    assert read(PAIRS | {"completion": ['{"rating": 4}'], "annotator": [1]})["completion"][0] == '{"rating": 4}'
+
+
+def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
+    path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None], "history": [[["Hi", "Ho"]], []]})
+    with open_table(path, ReadOptions(), print) as table:
+        schema = ItemSchema.from_dict(infer_schema(table))
+        items = to_items(table, schema)
+    # Otherwise a copy would pass for new with another system prompt.
+    assert "Be brief." not in split_reply(schema.typed_columns(), items[0].features)[0]
+    assert len(items) == ROWS and items[0].features.replace(b"\0", b"").startswith(b"Be brief.\2Hi\3Hothe bus")
