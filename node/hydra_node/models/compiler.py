@@ -41,6 +41,7 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
     if model in tuple(SmallModel):
+        options.reject_changed(f"--model {model}", "source_language", "target_language")
         drafted = builtin.draft(ipfs, SmallModel(model), data, options, note)
         return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds

@@ -18,11 +18,12 @@ UNROUNDED_FOLDER = "float32"
 ADAPTER_FILE = "adapter_model.safetensors"
 TEMPLATE_FILE = "chat_template.jinja"
 ORIGINAL_TEMPLATE_FILE = "chat_template.original.txt"
-"""Holds the sponsor's template. No library reads a file of this name."""
+"""Holds a stranger's template. No library reads a file of this name."""
 ORIGINAL_TOOLS_FILE = "chat_template.tool_use.original.txt"
 VOCABULARIES = (
     *("tokenizer.json", "added_tokens.json", "vocab.json", "vocab.txt", "merges.txt"),
     *("tokenizer.model", "spiece.model", "spm.model", "sentencepiece.model", "sentencepiece.bpe.model"),
+    *("source.spm", "target.spm", "target_vocab.json", "bpe.codes", "dict.txt"),
 )
 SETTINGS = ("tokenizer_config.json", "special_tokens_map.json", "preprocessor_config.json", "generation_config.json")
 EXPORTED_FILES = (
@@ -40,7 +41,6 @@ MAX_LORA_RANK = 1024
 MAX_TRAINED_TOKENS = 64
 _ONE_CLASS = "single_label_classification"
 _SEVERAL_CLASSES = "multi_label_classification"
-_BY_WORD = 'aggregation_strategy="first"'
 
 
 class Traits(NamedTuple):
@@ -51,7 +51,6 @@ class Traits(NamedTuple):
         label_kind: The kind of its label column; None if it generates text.
         head: Selects the model class from `transformers.MODEL_FOR_<head>_MAPPING`.
         pipeline: The task's name in `transformers.pipeline`; empty if there is none.
-        pipeline_options: The arguments that the pipeline needs, as the model card prints them.
         problem_type: The config's setting from which transformers chooses a loss and an activation.
     """
 
@@ -59,8 +58,13 @@ class Traits(NamedTuple):
     label_kind: LabelKind | None
     head: str = "SEQUENCE_CLASSIFICATION"
     pipeline: str = "text-classification"
-    pipeline_options: str = ""
     problem_type: str | None = None
+
+    @property
+    def auto_class(self) -> str:
+        """The name of the transformers class that loads a model for the task."""
+        irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM"}
+        return "AutoModelFor" + irregular.get(self.head, self.head.title().replace("_", ""))
 
 
 class Task(StrEnum):
@@ -77,12 +81,12 @@ class Task(StrEnum):
     )
     MULTI_LABEL = (
         "multi-label-classification",
-        Traits("labeling:MultiLabel", "categories", pipeline_options="top_k=None", problem_type=_SEVERAL_CLASSES),
+        Traits("labeling:MultiLabel", "categories", problem_type=_SEVERAL_CLASSES),
     )
     REGRESSION = "regression", Traits("labeling:Regression", "number", problem_type="regression")
     TOKEN_CLASSIFICATION = (
         "token-classification",
-        Traits("labeling:Tagging", "tags", "TOKEN_CLASSIFICATION", "token-classification", _BY_WORD),
+        Traits("labeling:Tagging", "tags", "TOKEN_CLASSIFICATION", "token-classification"),
     )
     IMAGE_CLASSIFICATION = (
         "image-classification",
@@ -124,13 +128,21 @@ class FloatType(StrEnum):
     FLOAT16 = "float16"
 
 
+class PromptFormat(StrEnum):
+    """What a language model has seen between a prompt and its response: nothing, a newline, or its chat template."""
+
+    PLAIN = "plain"
+    LINE = "line"
+    CHAT = "chat"
+
+
 class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     """A transformers model, whose config and tokenizer or image processor are next to the recipe.
 
     `output_scaling` is the factor and the offset that turn a regression's output into the unit of its labels.
     `trained_tokens` are the IDs whose rows of the output layer are trained along with LoRA adapters.
     `dtype` is that of the base model's checkpoint, and so that of the export.
-    `columns` are those of the source data, and `max_length` is the option with which it was tokenized.
+    `columns` are those of the source data, and `prompt_format` says how a language model has read them.
     """
 
     task: Task
@@ -140,7 +152,7 @@ class TransformersRecipe(msgspec.Struct, frozen=True, tag="transformers"):
     trained_tokens: Annotated[tuple[int, ...], msgspec.Meta(max_length=MAX_TRAINED_TOKENS)] = ()
     dtype: FloatType = FloatType.FLOAT32
     columns: tuple[Column, ...] = ()
-    max_length: int | None = None
+    prompt_format: PromptFormat = PromptFormat.PLAIN
 
     @property
     def needs_unrounded_copy(self) -> bool:

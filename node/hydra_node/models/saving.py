@@ -76,7 +76,7 @@ def _rebuild_in(
     _save_as_stored(_state(program, parameters), tensors)
     rebuild = partial(_rebuild, recipe, files, str(tensors.absolute()), str(folder.absolute()))
     if is_own:
-        rebuild()
+        rebuild(is_own=True)
         return
     size = tensors.stat().st_size
     limits = CallLimits(REBUILDING_SECONDS + size / 1e6, _REBUILDING_BYTES + _REBUILDING_COPIES * size)
@@ -89,11 +89,13 @@ def _rebuild_in(
         ) from error
 
 
-def _rebuild(recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str) -> None:
+def _rebuild(
+    recipe: TransformersRecipe, files: dict[str, bytes], tensors: str, folder: str, *, is_own: bool = False
+) -> None:
     with collecting_rarely():
         from hydra_node.models.huggingface.rebuilding import save_transformers  # only the sandbox imports transformers
 
-        save_transformers(recipe, files, Path(tensors), Path(folder))
+        save_transformers(recipe, files, Path(tensors), Path(folder), is_own=is_own)
 
 
 def _state(program: Program, parameters: Vector) -> dict[str, Frozen]:

@@ -19,12 +19,11 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.pretrained import library_errors, parse_config, skeleton
 from hydra_node.datasets.errors import SUPPORTED_TASKS
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.models.huggingface import token_rows
+from hydra_node.models.huggingface import heads, token_rows
 from hydra_node.models.options import ANOTHER_MODEL, Note
-from hydra_node.models.recipe import FloatType, Task, TransformersRecipe
-from hydra_node.system.terminal import pluralize
+from hydra_node.models.recipe import UNROUNDED_FOLDER, WEIGHTS_FILE, FloatType, Task, TransformersRecipe
 
-_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "model*.safetensors", "README.md")
+_HUB_FILES = ("*.json", "*.txt", "*.jinja", "*.model", "*.spm", "*.codes", "model*.safetensors", "README.md")
 _WEIGHT_SUFFIXES = {".safetensors", ".bin", ".pt", ".pth", ".ckpt", ".h5", ".msgpack", ".gguf", ".onnx"}
 DEFAULT_LORA_RANK = 8
 SMALL_MODEL = 5_000_000
@@ -88,6 +87,12 @@ def _download(name: str, revision: str, patterns: Sequence[str]) -> Path:
 def is_untrained(folder: Path) -> bool:
     """Return whether a folder describes a model without holding its weights."""
     return (folder / "config.json").is_file() and not any(path.suffix in _WEIGHT_SUFFIXES for path in folder.rglob("*"))
+
+
+def weights_folder(folder: Path) -> Path:
+    """Return where a model's most exact weights are. An export in 16 bits may also hold them as they were trained."""
+    unrounded = folder / UNROUNDED_FOLDER
+    return unrounded if (unrounded / WEIGHTS_FILE).is_file() else folder
 
 
 def checkpoint_dtype(folder: Path) -> FloatType:
@@ -171,43 +176,37 @@ def _classes(task: Task) -> Any:
     return getattr(transformers, f"MODEL_FOR_{task.traits.head}_MAPPING")
 
 
-def has_head(folder: Path, task: Task, labels: Sequence[str]) -> bool:
-    """Return whether a saved model already has an output for each of `labels`, with the meaning that `task` needs."""
-    config = read_config(folder)
-    if task.traits.label_kind == "number" and config.num_labels != 1:
-        return False
-    return config.problem_type in (None, task.traits.problem_type) and set(labels) <= set(config.id2label.values())
-
-
 def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note) -> Any:
     """Load a model with a head for the task. Whatever is random is the same on every machine.
 
     The model is in float32, unless its checkpoint is large and has 16 bits. No stored weight is rounded.
 
-    A classifier keeps its head if it already knows every name in `labels`, and otherwise gets a new one.
+    A classifier gets an output for each of `labels`, and keeps what it has learned of them; see `heads.plan_head`.
 
     Raises:
         UnsupportedModelError: The architecture does not support the task, or backbone weights are missing.
     """
     config = read_config(folder)
+    head = heads.plan_head(config, task, labels)
     _check_direction(config, task)
     model_class = architecture(task, config)
     if model_class.config_class is config.sub_configs.get("text_config"):  # as the Auto classes do
         note(f"only the language model of {config.model_type} is trained and exported")
         config = config.get_text_config()
-    new_head = bool(labels) and not has_head(folder, task, labels)
-    if new_head:
-        config.id2label = dict(enumerate(labels))
     if labels:
+        config.id2label = dict(enumerate(head.outputs))
         config.label2id = {name: index for index, name in config.id2label.items()}
         config.problem_type = task.traits.problem_type
-        note(f"{'new' if new_head else 'existing'} head with {pluralize(config.num_labels, 'output')}")
+        note(head.describe())
     if is_untrained(folder):
         note(f"{folder} has no weights: training from scratch")
         config.dtype = torch.float32
         with library_errors("build the model"), seeded(seed):
             return model_class(config)
 
+    if weights_folder(folder) != folder:
+        note(f"starting from the unrounded weights in the model's subfolder {UNROUNDED_FOLDER}")
+        folder = weights_folder(folder)
     is_large = sum(path.stat().st_size for path in folder.glob("model*.safetensors")) > MAX_WIDENED_BYTES
     dtype = checkpoint_dtype(folder) if is_large else FloatType.FLOAT32
     with library_errors(f"load the weights in {folder}"), seeded(seed):
@@ -221,7 +220,7 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
         )
         if dtype is not FloatType.FLOAT32:
             _restore_other_types(model, folder, dtype)
-        if new_head:
+        if not head.is_unchanged:
             # A head for other classes may happen to have the right shape.
             output = output_layer(model)
             nn.init.normal_(output.weight, std=0.02)
@@ -232,6 +231,9 @@ def load(folder: Path, task: Task, labels: Sequence[str], seed: int, note: Note)
     lost = sorted(name for name in fresh if name.startswith(backbone) and ".pooler." not in name)
     if lost:
         raise UnsupportedModelError(f"{len(lost)} weights are missing or have the wrong shape, such as {lost[0]}")
+    if not head.is_unchanged and set(head.saved) & set(head.outputs):
+        saved = load(folder, task, (), seed, lambda _: None)
+        heads.copy_known_outputs(output_layer(saved), output_layer(model), head, task)
     return model
 
 

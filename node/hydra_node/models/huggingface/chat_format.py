@@ -18,8 +18,9 @@ _log = logging.getLogger(__name__)
 # A last message has a key of its own, since some templates give only the last answer room for reasoning.
 _REPLACEMENT = """\
 {%- set uses_tools = tools or messages | selectattr("tool_calls") | list -%}
+{%- set has_parts = messages | rejectattr("content", "string") | list -%}
 {%- macro join(key) -%}
-    {%- if uses_tools or key not in between -%}
+    {%- if uses_tools or has_parts or key not in between -%}
         {{- raise_exception("This template formats only plain conversations. See chat_template.original.txt.") -}}
     {%- endif -%}
     {{- between[key] -}}

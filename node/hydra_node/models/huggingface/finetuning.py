@@ -5,6 +5,7 @@ import pkgutil
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -20,7 +21,8 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
-from hydra_node.models.huggingface import base_model, tasks
+from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
+from hydra_node.models.huggingface.round_trip import CHECKED_ROWS, check_round_trip
 from hydra_node.models.huggingface.tasks.base import Preprocessor
 from hydra_node.models.huggingface.tasks.readability import ReadabilityCheck
 from hydra_node.models.huggingface.warm_start import PROGRESS_SECONDS, warm_start
@@ -34,7 +36,6 @@ from hydra_node.models.hyperparameters import (
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.models.splitting import EncodedRow, split_rows
-from hydra_node.system import filesystem
 from hydra_node.system.terminal import pluralize
 
 _READ_ROWS = 32
@@ -93,12 +94,14 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
     if rows < len(data) and options.epochs:
         options = replace(options, epochs=1)  # of the rows that were kept
 
-    # Keep what an export needs, and then add the adapters.
-    files = _export_files(model, preprocessor)
+    # Keep what an export needs, check that it loads, and then add the adapters.
+    files = processor_files.collect(model, preprocessor.processor)
     tokens = preprocessor.special_targets() if options.lora else ()
     if tokens:
         note(f"also training the special tokens {abbreviate(preprocessor.processor.convert_ids_to_tokens(tokens))}")
-    dtype = base_model.checkpoint_dtype(folder)
+    first_rows = islice(_random_rows(data, rows, options.seed, lambda _: None), CHECKED_ROWS)
+    check_round_trip(files, preprocessor, list(first_rows))
+    dtype = base_model.checkpoint_dtype(base_model.weights_folder(folder))
     recipe = TransformersRecipe(
         task,
         options.lora or 0,
@@ -107,7 +110,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         tokens,
         dtype,
         data.used_columns(),
-        options.max_length,
+        preprocessor.prompt_format,
     )
     with seeded(options.seed):
         module = base_model.select_trainable(model, recipe).eval()
@@ -133,9 +136,10 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         return drafted
 
     # Fit a classifier's output layer, and score it beside a baseline.
+    inherited = heads.plan_head(base_model.read_config(folder), task, names).inherited
     with naming_the_architecture(drafted):
-        started = warm_start(model, drafted, stored, note, has_new_head=not base_model.has_head(folder, task, names))
-    if started.is_fitted:
+        started = warm_start(model, drafted, stored, note, inherited=inherited)
+    if started.is_fitted or inherited:
         base_model.freeze_hidden_head(model)
     return replace(drafted, preview=started.preview)
 
@@ -171,23 +175,12 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     has_images = task is Task.IMAGE_CLASSIFICATION
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
+    if options.names_languages and task is not Task.SEQ2SEQ:
+        raise InvalidRequestError("--source-language and --target-language apply only to seq2seq", remedy="omit them")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")
     if from_scratch and (options.lora or options.head_only):
         raise InvalidRequestError("--lora and --head-only need a model with weights", remedy="train all weights")
-
-
-def _export_files(model: Any, preprocessor: Preprocessor) -> dict[str, bytes]:
-    """Return the files of a `save_pretrained` folder other than the weights, by name."""
-    with filesystem.scratch_folder("hydra-") as folder:
-        with pretrained.library_errors("save the model's config and processor"):
-            model.config.save_pretrained(folder)
-            if model.can_generate():
-                model.generation_config.save_pretrained(folder)
-            preprocessor.processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
-        for file in folder.glob("*.json"):  # the program's CID must not depend on the sponsor's line endings
-            file.write_bytes(file.read_bytes().replace(b"\r\n", b"\n"))
-        return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
 def _encode_rows(

@@ -4,10 +4,7 @@ The model is never in memory. transformers and peft build a skeleton, whose weig
 tensors match the config, and which adapter belongs to which of them. Each tensor is then read, merged and written.
 """
 
-import json
-import logging
 import math
-import re
 import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -15,65 +12,49 @@ from pathlib import Path
 from typing import Any, Self
 
 import safetensors
-import tokenizers
 import torch
 from torch import Tensor
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.engine import serialization
 from hydra_node.compute.exact.weights import CompactWeight, Encoding, widen
-from hydra_node.datasets.columns import abbreviate
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.models.huggingface import base_model, chat_format
+from hydra_node.models.huggingface import base_model, processor_files
 from hydra_node.models.recipe import (
     ADAPTER_FILE,
     ADAPTER_FOLDER,
-    ORIGINAL_TEMPLATE_FILE,
-    ORIGINAL_TOOLS_FILE,
     SCALES_PREFIX,
-    SETTINGS,
-    TEMPLATE_FILE,
     UNROUNDED_FOLDER,
-    VOCABULARIES,
     WEIGHTS_FILE,
     TransformersRecipe,
 )
 
 _ADAPTER_NAME = "default"
 _PEFT_PREFIX = "base_model.model."
-# Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
-_TEXT_SETTING = re.compile(
-    r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
-    r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split|(src|tgt)_lang|prepend_scheme"
-    r"|data_format|stop_strings|transformers_version"
-)
-# A number would be taken for a file descriptor, or select a way of decoding whose code comes from the hub.
-_NEVER_KEPT = re.compile(
-    r".*_files?|vocab|merges|init_inputs|auto_map|trust_remote_code"
-    r"|penalty_alpha|dola_layers|num_beam_groups|force_words_ids|constraints"
-)
-_log = logging.getLogger(__name__)
 
 
-def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path) -> None:
-    """Write a model, with any adapters merged, and its tokenizer or image processor. Call it in a sandbox.
+def save_transformers(
+    recipe: TransformersRecipe, files: dict[str, bytes], tensors: Path, folder: Path, *, is_own: bool = False
+) -> None:
+    """Write a model, with any adapters merged, and its tokenizer or image processor.
 
     The adapters are also written alone, in peft's format, into the subfolder ADAPTER_FOLDER. If all weights
     were trained and are rounded to 16 bits, the subfolder UNROUNDED_FOLDER holds them in float32.
 
     Args:
         recipe: The job's task and adapters.
-        files: The config and the processor's files, by name. The sponsor may be anyone, so none is trusted.
+        files: The config and the processor's files, by name.
         tensors: A safetensors file with the parameters and buffers of the module that the sponsor traced.
             An int8 tensor has its scales under SCALES_PREFIX and its name.
         folder: An existing folder.
+        is_own: Whether this machine planned the job. Otherwise no file is trusted, and the call belongs in a sandbox.
 
     Raises:
         UnsupportedModelError: The config is invalid or does not match the tensors.
     """
     if "config.json" not in files:
         raise UnsupportedModelError("the job's program has no config.json")
-    config = pretrained.parse_config(files.pop("config.json"))
+    config = pretrained.parse_config(files["config.json"])
     with pretrained.library_errors("save the model"), torch.no_grad():
         model = _Model.build(recipe, config, tensors)
         if recipe.output_scaling:
@@ -89,7 +70,7 @@ def save_transformers(recipe: TransformersRecipe, files: dict[str, bytes], tenso
     for file in folder.glob("generation_config.json"):  # derived from the sponsor's config
         files.setdefault(file.name, file.read_bytes())
     with pretrained.library_errors("save the tokenizer or image processor"):
-        _save_processor(files, folder)
+        processor_files.write(files, folder, is_own=is_own)
     if recipe.needs_unrounded_copy:
         for file in folder.glob("generation_config.json"):  # only now that it is harmless
             shutil.copyfile(file, folder / UNROUNDED_FOLDER / file.name)
@@ -234,52 +215,3 @@ def _write_tensors(path: Path, templates: Mapping[str, Tensor], read: Callable[[
         file.write(header)
         for name in order:
             file.write(read(name).detach().to(templates[name].dtype).reshape(-1).view(torch.uint8).numpy().data)
-
-
-def _save_processor(files: dict[str, bytes], folder: Path) -> None:
-    """Write the harmless part of a sponsor's `files` into `folder`, and warn of the rest."""
-    if "tokenizer.json" in files:
-        tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
-    for name, data in files.items():
-        if name in VOCABULARIES:
-            (folder / name).write_bytes(data)
-        elif name in SETTINGS:
-            settings = json.loads(data)
-            _save_chat_template(settings.pop("chat_template", None), settings, folder)
-            (folder / name).write_text(json.dumps(_harmless(name, settings), indent=2), encoding="utf-8", newline="\n")
-        else:
-            _log.warning("the export leaves out the sponsor's file %r", name[:100])
-
-
-def _harmless(file: str, settings: dict[str, Any]) -> dict[str, Any]:
-    def is_harmless(name: str, value: object) -> bool:
-        if _NEVER_KEPT.fullmatch(name):
-            return value is None
-        return bool(_TEXT_SETTING.fullmatch(name)) or not _has_text(value)
-
-    kept = {name: value for name, value in settings.items() if is_harmless(name, value)}
-    if len(kept) < len(settings):
-        _log.warning("the export leaves out of %s: %r", file, abbreviate(sorted(settings.keys() - kept.keys())))
-    return kept
-
-
-def _has_text(value: object) -> bool:
-    if isinstance(value, dict):
-        return any(map(_has_text, value.values()))
-    if isinstance(value, list):
-        return any(map(_has_text, value))
-    return isinstance(value, str)
-
-
-def _save_chat_template(template: Any, settings: dict[str, Any], folder: Path) -> None:
-    if isinstance(template, list):  # several named ones, of which transformers chooses between these two
-        named = {each["name"]: each["template"] for each in template}
-        template = named.get("default")
-        if "tool_use" in named:
-            (folder / ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
-    if not template:
-        return
-    tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
-    (folder / TEMPLATE_FILE).write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
-    (folder / ORIGINAL_TEMPLATE_FILE).write_text(template, encoding="utf-8", newline="\n")
-    _log.warning("the exported chat template formats only plain conversations; see %s", ORIGINAL_TEMPLATE_FILE)

@@ -24,7 +24,15 @@ from hydra_node.datasets import sharded
 from hydra_node.models.buckets import MAX_TOKENS, MIN_LENGTH
 from hydra_node.models.draft import Draft, count_trainable
 from hydra_node.models.huggingface import base_model
-from hydra_node.models.huggingface.linear_probe import FOLDS, Floats, LinearLayer, LinearProbe, fit_probe, imitate
+from hydra_node.models.huggingface.linear_probe import (
+    FOLDS,
+    Floats,
+    LinearLayer,
+    LinearProbe,
+    extend,
+    fit_probe,
+    imitate,
+)
 from hydra_node.models.options import Note
 from hydra_node.models.preview import Preview, score_preview
 
@@ -65,30 +73,29 @@ class WarmStart(NamedTuple):
     preview: Preview | None = None
 
 
-def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, has_new_head: bool) -> WarmStart:
-    """Fit a classifier's new output layer in place, and score it beside a baseline. Only training samples are fitted.
+def warm_start(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, *, inherited: int) -> WarmStart:
+    """Fit a classifier's new outputs in place, and score it beside a baseline. Only training samples are fitted.
 
     Args:
         model: The transformers model inside `drafted.module`.
         drafted: A job that predicts one class for each sample.
         data: The draft's stored samples.
         note: Receives progress, and the reason if nothing is fitted.
-        has_new_head: False keeps the output layer, which an earlier training has fitted.
+        inherited: The number of leading outputs that an earlier training has fitted. They stay as they are.
     """
     try:
-        return _fit_and_score(model, drafted, data, note, has_new_head)
+        return _fit_and_score(model, drafted, data, note, inherited)
     except _CannotFitError as error:
         note(f"no baseline is fitted: {error}")
         return WarmStart()
 
 
-def _fit_and_score(
-    model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, has_new_head: bool
-) -> WarmStart:
+def _fit_and_score(model: Any, drafted: Draft, data: sharded.DatasetReader, note: Note, inherited: int) -> WarmStart:
     samples = LazySamples(len(data), lambda rows: collate(drafted.feeds, MAX_INT32, data.columns, data.take(rows)))
     training_rows, draws, validation_rows = _choose_rows(drafted, len(data), _affordable(model, drafted, samples))
     classes = model.config.num_labels
-    if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * classes):
+    fitted_classes = classes - inherited or classes  # with no new class, only the baseline is fitted
+    if len(training_rows) < max(FOLDS, MIN_SAMPLES_PER_CLASS * fitted_classes):
         raise _CannotFitError(f"{len(training_rows):,} samples are too few for {classes:,} classes")
 
     note(f"running the model on {len(training_rows):,} samples, to fit a baseline")
@@ -98,20 +105,23 @@ def _fit_and_score(
     layer = base_model.output_layer(model)
     with threadpool_limits(1):  # sums depend on the threads, and a local run resumes only with the same weights
         baseline = fit_probe(train.embeddings, train.labels, draws, classes)
-        if has_new_head:
+        if not inherited:
             scores = _best_scores(train, draws, baseline)
             if any(each.requires_grad for each in base_model.backbone_parameters(model)):
                 scores /= TEMPERATURE
             _assign(layer, imitate(train.features, scores, has_bias=layer.bias is not None))
+        elif inherited < classes:
+            known = _first_outputs(layer, inherited)
+            _assign(layer, extend(known, train.features, train.labels, draws, classes, has_bias=layer.bias is not None))
     if not len(validation_rows):
-        return WarmStart(has_new_head)
+        return WarmStart(is_fitted=True)
 
     held_out = _run_frozen(model, drafted, samples, validation_rows, note)
     start_logits = layer(torch.from_numpy(held_out.features)).detach().numpy()
     baseline_classes = baseline.layer.logits(held_out.embeddings).argmax(axis=1)
     method = "logistic regression on the model's mean embedding"
     preview = score_preview(held_out.labels, start_logits, baseline_classes, method, len(training_rows))
-    return WarmStart(has_new_head, preview)
+    return WarmStart(is_fitted=True, preview=preview)
 
 
 def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices, note: Note) -> FrozenOutputs:
@@ -135,6 +145,11 @@ def _best_scores(train: FrozenOutputs, draws: Indices, baseline: LinearProbe) ->
     if direct.loss < baseline.loss:
         return direct.layer.logits(train.features)
     return baseline.layer.logits(train.embeddings)
+
+
+def _first_outputs(layer: Any, count: int) -> LinearLayer:
+    bias = np.zeros(count) if layer.bias is None else layer.bias.detach().numpy()[:count]
+    return LinearLayer(layer.weight.detach().numpy()[:count], bias)
 
 
 def _assign(layer: Any, fitted: LinearLayer) -> None:

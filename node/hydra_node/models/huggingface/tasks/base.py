@@ -12,6 +12,7 @@ from torch import Tensor
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
+from hydra_node.models.recipe import PromptFormat
 from hydra_node.models.sample_text import mark, shorten
 from hydra_node.models.splitting import fingerprint
 
@@ -30,6 +31,7 @@ class Preprocessor(ABC):
         note: Receives decisions that the sponsor should know of.
         processor: The tokenizer or image processor, to be saved with the model.
         output_scaling: As in `TransformersRecipe`.
+        prompt_format: As in `TransformersRecipe`.
         targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
     """
@@ -41,6 +43,7 @@ class Preprocessor(ABC):
     note: Note
     processor: Any = None
     output_scaling: tuple[float, float] | None = None
+    prompt_format: PromptFormat = PromptFormat.PLAIN
     targets: int = 0
     changes: Counter[str] = field(default_factory=Counter)
 

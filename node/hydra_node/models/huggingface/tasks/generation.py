@@ -20,11 +20,12 @@ from hydra_node.models.huggingface.tasks.chat import (
     MaskedTokens,
     response_indices,
 )
+from hydra_node.models.huggingface.tasks.languages import require_target_code
 from hydra_node.models.huggingface.tasks.prompts import Dialogue, to_dialogue
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.huggingface.tasks.vocabulary import next_token_loss
 from hydra_node.models.options import InvalidRequestError
-from hydra_node.models.recipe import MAX_TRAINED_TOKENS
+from hydra_node.models.recipe import MAX_TRAINED_TOKENS, PromptFormat
 from hydra_node.models.sample_text import describe_tokens
 from hydra_node.models.splitting import fingerprint
 
@@ -49,6 +50,7 @@ class LanguageModeling(TextPreprocessor):
         if not self._is_plain_text:
             layout = "the chat template" if self.processor.chat_template else "a newline (unless they have whitespace)"
             self.note(f"prompts and responses are joined by {layout}; only responses count toward the loss")
+            self.prompt_format = PromptFormat.CHAT if self.processor.chat_template else PromptFormat.LINE
         if self.processor.chat_template and not self._is_plain_text:
             self._stop_at_end_of_turn()
         elif self.processor.eos_token_id is not None:
@@ -118,7 +120,6 @@ class LanguageModeling(TextPreprocessor):
         if not calls or self._has_tool_calls:
             return
         self._has_tool_calls = True
-        self.note("to call tools, the exported model needs the original chat template, which is saved beside it")
         text = conversation.first(calls[0] + 1).text().rstrip()
         last = self.processor(text, add_special_tokens=False)["input_ids"][-1]
         if last in self._markers and self.processor.added_tokens_decoder[last].special:
@@ -211,6 +212,7 @@ class SequenceToSequence(TextPreprocessor):
         if not source or not target:
             self.changes["skipped because the source or target is empty"] += 1
             return
+        require_target_code(self.processor, source)
         ids = self._tokenize(self._without_added_tokens(source))["input_ids"]
         labels = self.processor(text_target=self._without_added_tokens(target))["input_ids"]
         end = self.processor.eos_token_id

@@ -12,6 +12,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_loss
 from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.heads import plan_head
 from hydra_node.models.huggingface.tasks.base import Batch, required
 from hydra_node.models.huggingface.tasks.text import TextPreprocessor, text_inputs, token_label_feed
 from hydra_node.models.options import InvalidRequestError
@@ -102,7 +103,7 @@ class Regression(TextClassification):
         if base_model.output_layer(self.model).bias is None:
             scale, offset = math.hypot(scale, offset), 0.0  # the exported head could not add the mean back
         self.output_scaling = scale, offset
-        if base_model.has_head(self.folder, Task.REGRESSION, [self._column.name]):
+        if plan_head(base_model.read_config(self.folder), Task.REGRESSION, [self._column.name]).is_unchanged:
             base_model.scale_output(self.model, 1 / scale, -offset / scale)
         self.note(f"the loss measures {self._column.name!r} in units of {scale:.4g}")
         return super().prepare()

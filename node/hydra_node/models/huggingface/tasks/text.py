@@ -2,6 +2,7 @@
 
 import json
 import os
+import warnings
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +14,15 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row
 from hydra_node.models.draft import IGNORE_INDEX
 from hydra_node.models.huggingface import base_model
+from hydra_node.models.huggingface.generation_settings import fit_generation
 from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor
+from hydra_node.models.huggingface.tasks.languages import set_languages
 from hydra_node.models.options import InvalidRequestError
 
 DEFAULT_MAX_LENGTH = 1024
 _NO_LIMIT = 1 << 24
+_CAPACITY_SETTING = "base_model_max_length"
+"""An export's `model_max_length` is its job's limit. This setting says how far a later job may raise it."""
 PADDING = -1
 """Marks padding among token IDs, since a model's own padding token may also occur in the text."""
 
@@ -29,17 +34,30 @@ class TextPreprocessor(Preprocessor):
         self.processor = tokenizer = self._load_tokenizer()
         if tokenizer.pad_token is None:
             tokenizer.pad_token = tokenizer.eos_token
-        limit = min(tokenizer.model_max_length, _longest_text(self.model.config.get_text_config()))
-        self._max_length = self.options.max_length or min(limit, DEFAULT_MAX_LENGTH)
-        if self._max_length > limit:
-            raise InvalidRequestError(
-                f"--max-length {self._max_length} is too long for this {self.model.config.model_type} model",
-                expected=f"at most {limit}",
-            )
+        set_languages(tokenizer, self.options, self.note)
+        self._limit_length()
         self._truncated = f"truncated to {self._max_length} tokens (see --max-length)"
         self._vocabulary = self.model.get_input_embeddings().num_embeddings
         tokens = Feed(name="input", dtype="int32", minimum=0, maximum=self._vocabulary - 1, padding=PADDING)
         return [tokens, self.label_feed()]
+
+    def _limit_length(self) -> None:
+        """Choose the most tokens in a sample, and record that in the settings that are exported."""
+        tokenizer = self.processor
+        is_export = _CAPACITY_SETTING in tokenizer.init_kwargs
+        stated = tokenizer.init_kwargs.get(_CAPACITY_SETTING, tokenizer.model_max_length)
+        capacity = int(min(stated, _longest_text(self.model.config.get_text_config())))
+        default = int(tokenizer.model_max_length) if is_export else DEFAULT_MAX_LENGTH
+        self._max_length = self.options.max_length or min(capacity, default)
+        if self._max_length > capacity:
+            raise InvalidRequestError(
+                f"--max-length {self._max_length} is too long for this {self.model.config.model_type} model",
+                expected=f"at most {capacity}",
+            )
+        tokenizer.model_max_length = self._max_length
+        tokenizer.init_kwargs[_CAPACITY_SETTING] = capacity
+        if self.model.can_generate():
+            fit_generation(self.model, tokenizer, capacity, self.note)
 
     def _load_tokenizer(self) -> Any:
         folder = self.folder
@@ -50,7 +68,7 @@ class TextPreprocessor(Preprocessor):
         if base_model.is_untrained(folder) and not has_tokenizer:
             self.note("the model has no tokenizer; using one token per byte, which needs a vocab_size of 257")
             return _byte_tokenizer()
-        tokenizer = transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
+        tokenizer = load_tokenizer(folder)
         if len(tokenizer) <= len(tokenizer.all_special_ids):
             raise InvalidRequestError(f"{folder} has no tokenizer", remedy="add it with tokenizer.save_pretrained()")
         return tokenizer
@@ -75,6 +93,13 @@ class TextPreprocessor(Preprocessor):
                 remedy="save the model again after model.resize_token_embeddings(len(tokenizer))",
             )
         return {"input": ids, "label": label}
+
+
+def load_tokenizer(folder: Path) -> Any:
+    """Load the tokenizer in a folder, without any remote code."""
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Recommended: pip install sacremoses")  # it would change no token of OPUS-MT
+        return transformers.AutoTokenizer.from_pretrained(folder, trust_remote_code=False)
 
 
 def _longest_text(config: Any) -> int:

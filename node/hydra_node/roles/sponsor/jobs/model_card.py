@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.recipe import (
-    ADAPTER_FOLDER,
-    UNROUNDED_FOLDER,
     WEIGHTS_FILE,
     FloatType,
     NetworkRecipe,
@@ -35,39 +34,13 @@ tags: [hydra]
 {verification}
 
 ## Usage
-```python
-{usage}
-```
-{adapter}{rounding}"""
-_ADAPTER_USAGE = """
-The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model's name or folder:
-```python
-from peft import PeftModel
-from transformers import AutoConfig, {auto_class}
-
-config = AutoConfig.from_pretrained(".")
-base = {auto_class}.from_pretrained("BASE MODEL", config=config{options})
-model = PeftModel.from_pretrained(base, "{folder}")
-```
-"""
-_ROUNDING = """
-Any metrics above were measured before the weights were rounded to {dtype}, which can undo much of a short training.
-{remedy}
-"""
+{usage}"""
 _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
     None: "- Loss and accuracy are per predicted token.",
     "categories": "- A sample is correct if exactly its classes score above 0.5.",
     "number": "- The loss refers to standardized labels. The error and the model's output have their original unit.",
     "tags": "- Loss and accuracy are per word, including words outside any entity.",
 }
-_SEQ2SEQ_USAGE = """\
-# transformers 5 has no pipeline for encoder-decoder text models.
-from transformers import AutoModelForSeq2SeqLM, AutoTokenizer
-
-tokenizer = AutoTokenizer.from_pretrained(".")
-model = AutoModelForSeq2SeqLM.from_pretrained(".")
-tokens = model.generate(tokenizer("YOUR TEXT", return_tensors="pt").input_ids, max_new_tokens=200)
-print(tokenizer.decode(tokens[0], skip_special_tokens=True))"""
 _NETWORK_USAGE = """\
 from hydra_node import classify  # needs Hydra with the extra "sponsor"
 
@@ -93,36 +66,14 @@ def _metrics_section(trained: TrainedModel, recipe: Recipe) -> str:
 
 def _usage(recipe: Recipe) -> str:
     if isinstance(recipe, TransformersRecipe):
-        traits = recipe.task.traits
-        if not traits.pipeline:
-            return _SEQ2SEQ_USAGE
-        arguments = filter(None, (f'"{traits.pipeline}"', 'model="."', traits.pipeline_options))
-        return f"from transformers import pipeline\n\nmodel = pipeline({', '.join(arguments)})"
+        return describe_usage(recipe)
+    return f"```python\n{_code(recipe)}\n```\n"
+
+
+def _code(recipe: Recipe) -> str:
     if isinstance(recipe, NetworkRecipe):
         return _NETWORK_USAGE
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
-
-
-def _adapter_usage(recipe: Recipe) -> str:
-    if not isinstance(recipe, TransformersRecipe) or not recipe.lora:
-        return ""
-    head = recipe.task.traits.head
-    irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM"}
-    auto_class = "AutoModelFor" + irregular.get(head, head.title().replace("_", ""))
-    options = "" if recipe.task.generates else ", ignore_mismatched_sizes=True"  # the adapter replaces the head
-    return _ADAPTER_USAGE.format(folder=ADAPTER_FOLDER, auto_class=auto_class, options=options)
-
-
-def _describe_rounding(recipe: Recipe) -> str:
-    if not isinstance(recipe, TransformersRecipe) or recipe.dtype is FloatType.FLOAT32:
-        return ""
-    if recipe.needs_unrounded_copy:
-        remedy = f'`from_pretrained(".", subfolder="{UNROUNDED_FOLDER}")` loads them as they were trained.'
-    elif recipe.lora:
-        remedy = "The adapter is not rounded."
-    else:
-        return ""
-    return _ROUNDING.format(dtype=recipe.dtype, remedy=remedy)
 
 
 def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:
@@ -208,6 +159,4 @@ def render_card(
         test_results=test_results,
         verification=_describe_verification(trained),
         usage=_usage(recipe),
-        adapter=_adapter_usage(recipe),
-        rounding=_describe_rounding(recipe),
     )

@@ -71,7 +71,7 @@ def _run_transformers(folder: Path, recipe: TransformersRecipe, rows: Iterator[R
         """The sponsor saw these notes when the job was planned."""
 
     model = base_model.load(folder, recipe.task, labels=(), seed=0, note=ignore).eval()
-    options = TrainingOptions(max_length=recipe.max_length)
+    options = TrainingOptions()  # the export holds the job's limits and languages
     preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, ignore)
     with library_errors("run the model on the test set"):
         runner = _Runner(recipe, preprocessor, preprocessor.prepare())

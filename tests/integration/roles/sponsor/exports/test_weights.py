@@ -16,8 +16,9 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import memory_plan, saving
 from hydra_node.models.compiler import draft_model
+from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.options import TrainingOptions
-from hydra_node.roles.sponsor.jobs import export, model_card, trained_model
+from hydra_node.roles.sponsor.jobs import export, trained_model
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -57,7 +58,7 @@ def create_job(ipfs, base, data, lora=2):
 
 
 def load_as_the_card_says(recipe, base):
-    [code] = re.findall(r"```python\n(.*)```", model_card._adapter_usage(recipe), re.DOTALL)
+    _, code = re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL)
     variables = {}
     exec(code.replace('"BASE MODEL"', repr(str(base))), variables)
     return variables["model"]

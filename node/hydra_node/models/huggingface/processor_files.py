@@ -1,0 +1,109 @@
+"""The files of a model besides its weights: `collect` them for a job's program, and `write` them into an export.
+
+The machine that planned a job has already run its tokenizer and chat template, and gets them back unchanged. Any other
+gets only what cannot name code or a path, and a template that only joins texts.
+"""
+
+import json
+import logging
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import tokenizers
+
+from hydra_node.compute.pretrained import library_errors
+from hydra_node.datasets.columns import abbreviate
+from hydra_node.models.huggingface import chat_format
+from hydra_node.models.recipe import ORIGINAL_TEMPLATE_FILE, ORIGINAL_TOOLS_FILE, SETTINGS, TEMPLATE_FILE, VOCABULARIES
+from hydra_node.system import filesystem
+
+# Only text can name a file, a repository or a kernel, so text is kept only where it is known to do no such thing.
+_TEXT_SETTING = re.compile(
+    r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
+    r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split|(src|tgt|source|target)_lang"
+    r"|prepend_scheme|data_format|stop_strings|transformers_version"
+)
+# A number would be taken for a file descriptor, or select a way of decoding whose code comes from the hub.
+_NEVER_KEPT = re.compile(
+    r".*_files?|.*_spm|.*name_or_path|vocab|merges|init_inputs|auto_map|trust_remote_code"
+    r"|penalty_alpha|dola_layers|num_beam_groups|force_words_ids|constraints"
+)
+_log = logging.getLogger(__name__)
+
+
+def collect(model: Any, processor: Any) -> dict[str, bytes]:
+    """Return what `save_pretrained` writes besides the weights, by name, without paths or references to code."""
+    if hasattr(processor, "backend_tokenizer"):
+        processor.backend_tokenizer.no_truncation()  # or the file would depend on the length of the last row
+    with filesystem.scratch_folder("hydra-") as folder:
+        with library_errors("save the model's config and processor"):
+            model.config.save_pretrained(folder)
+            if model.can_generate():
+                model.generation_config.save_pretrained(folder)
+            processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
+        files = {path.name: path.read_bytes() for path in folder.iterdir()}
+    for name, data in files.items():
+        if name in SETTINGS:
+            kept = {key: value for key, value in json.loads(data).items() if not _NEVER_KEPT.fullmatch(key)}
+            files[name] = json.dumps(kept, indent=2).encode()
+        elif name.endswith(".json"):  # the program's CID must not depend on the sponsor's line endings
+            files[name] = data.replace(b"\r\n", b"\n")
+    return files
+
+
+def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:
+    """Write a program's `files`, except for config.json, into `folder`, and warn of what is left out.
+
+    Unless the job `is_own`, this runs a stranger's template, and must be called in a sandbox.
+    """
+    if "tokenizer.json" in files and not is_own:
+        tokenizers.Tokenizer.from_buffer(files["tokenizer.json"])  # it fails if a path stands for the vocabulary
+    for name, data in files.items():
+        if name in VOCABULARIES:
+            (folder / name).write_bytes(data)
+        elif name in SETTINGS:
+            settings = json.loads(data)
+            if not is_own:
+                _save_flattened_template(settings.pop("chat_template", None), settings, folder)
+                settings = _harmless(name, settings)
+            elif isinstance(settings.get("chat_template"), str):  # several named templates stay among the settings
+                (folder / TEMPLATE_FILE).write_bytes(settings.pop("chat_template").encode())
+            (folder / name).write_text(json.dumps(settings, indent=2), encoding="utf-8", newline="\n")
+        elif name != "config.json":
+            _log.warning("the export leaves out the sponsor's file %r", name[:100])
+
+
+def _harmless(file: str, settings: dict[str, Any]) -> dict[str, Any]:
+    def is_harmless(name: str, value: object) -> bool:
+        if _NEVER_KEPT.fullmatch(name):
+            return value is None
+        return bool(_TEXT_SETTING.fullmatch(name)) or not _has_text(value)
+
+    kept = {name: value for name, value in settings.items() if is_harmless(name, value)}
+    if len(kept) < len(settings):
+        _log.warning("the export leaves out of %s: %r", file, abbreviate(sorted(settings.keys() - kept.keys())))
+    return kept
+
+
+def _has_text(value: object) -> bool:
+    if isinstance(value, dict):
+        return any(map(_has_text, value.values()))
+    if isinstance(value, list):
+        return any(map(_has_text, value))
+    return isinstance(value, str)
+
+
+def _save_flattened_template(template: Any, settings: dict[str, Any], folder: Path) -> None:
+    if isinstance(template, list):  # several named ones, of which transformers chooses between these two
+        named = {each["name"]: each["template"] for each in template}
+        template = named.get("default")
+        if "tool_use" in named:
+            (folder / ORIGINAL_TOOLS_FILE).write_text(named["tool_use"], encoding="utf-8", newline="\n")
+    if not template:
+        return
+    tokens = {name: value for name, value in settings.items() if name.endswith("_token") and isinstance(value, str)}
+    (folder / TEMPLATE_FILE).write_text(chat_format.flatten(template, tokens), encoding="utf-8", newline="\n")
+    (folder / ORIGINAL_TEMPLATE_FILE).write_text(template, encoding="utf-8", newline="\n")
+    _log.warning("the exported chat template formats only plain conversations; see %s", ORIGINAL_TEMPLATE_FILE)

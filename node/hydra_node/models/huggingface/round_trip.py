@@ -1,0 +1,59 @@
+"""Rehearse the export of everything but the weights, so that nobody pays for a model that would not load."""
+
+import copy
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import transformers
+
+from hydra_node.compute import pretrained
+from hydra_node.datasets.columns import Row
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.huggingface import processor_files
+from hydra_node.models.huggingface.tasks.base import Preprocessor
+from hydra_node.models.huggingface.tasks.text import load_tokenizer
+from hydra_node.models.options import ANOTHER_MODEL
+from hydra_node.system import filesystem
+
+CHECKED_ROWS = 8
+
+
+def check_round_trip(files: Mapping[str, bytes], preprocessor: Preprocessor, rows: Sequence[tuple[int, Row]]) -> None:
+    """Export a draft's `files`, load them with plain transformers, and require the same samples for some rows.
+
+    Args:
+        files: The result of `processor_files.collect`.
+        preprocessor: The preprocessor that has encoded the job's rows.
+        rows: Some of these rows, each with its index in the data.
+
+    Raises:
+        UnsupportedModelError: The export would not load, or would read a row differently.
+    """
+    action = "load the config, tokenizer or image processor that this job would export"
+    with filesystem.scratch_folder("hydra-") as folder, pretrained.library_errors(action, ANOTHER_MODEL):
+        pretrained.parse_config(files["config.json"]).save_pretrained(folder)
+        processor_files.write(files, folder, is_own=True)
+        transformers.AutoConfig.from_pretrained(folder, trust_remote_code=False)
+        if "generation_config.json" in files:
+            transformers.GenerationConfig.from_pretrained(folder)
+        if "tokenizer_config.json" in files:
+            reloaded = load_tokenizer(folder)
+        else:
+            reloaded = transformers.AutoImageProcessor.from_pretrained(folder, trust_remote_code=False, backend="pil")
+        for index, row in rows:
+            if _encode(preprocessor, reloaded, row) != _encode(preprocessor, preprocessor.processor, row):
+                raise UnsupportedModelError(
+                    f"the exported model would read row {index + 1:,} differently than the job",
+                    expected="a tokenizer and chat template that give the same tokens after they are saved and loaded",
+                    remedy=ANOTHER_MODEL,
+                )
+
+
+def _encode(preprocessor: Preprocessor, processor: Any, row: Row) -> list[bytes]:
+    """Return the fields of the samples that `processor` makes of a row, without counting the row again."""
+    trial = copy.copy(preprocessor)
+    trial.processor = processor
+    trial.changes = Counter()
+    return [np.asarray(value).tobytes() for sample in trial.encode(row) for value in sample.values()]

@@ -1,0 +1,155 @@
+"""The section of a model card that runs an exported transformers model without Hydra.
+
+Its `predict` prepares an input as the job did, which a default pipeline does not: that reads texts beyond the job's
+limit, divides words differently, and discards a photo's transparency. No text of the sponsor enters the code.
+"""
+
+from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.models.recipe import ADAPTER_FOLDER, UNROUNDED_FOLDER, FloatType, PromptFormat, Task, TransformersRecipe
+
+_LOAD_TEXT_MODEL = """\
+from transformers import {auto_class}, AutoTokenizer
+
+tokenizer = AutoTokenizer.from_pretrained(".")
+model = {auto_class}.from_pretrained({arguments})
+"""
+_LOAD_IMAGE_MODEL = """\
+import numpy as np
+from PIL import Image, ImageOps
+from transformers import AutoImageProcessor, {auto_class}
+
+processor = AutoImageProcessor.from_pretrained(".", backend="pil")
+model = {auto_class}.from_pretrained({arguments})
+"""
+_SCORE_TEXT = """
+def predict(*texts):  # one text for each input column
+    scores = model(**tokenizer(*texts, truncation=True, return_tensors="pt")).logits[0]
+"""
+_SCORE_IMAGE = """
+def predict(path):
+    image = ImageOps.exif_transpose(Image.open(path))
+    if image.mode[0] in "IF":  # 16 bits, or floating point
+        peak = 1 if image.mode == "F" else 65535
+        image = Image.fromarray(np.rint(np.asarray(image, "float32") * 255 / peak).astype("uint8"))
+    image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
+    scores = model(**processor(image.convert("RGB"), return_tensors="pt")).logits[0]
+"""
+_ANSWERS = {
+    "category": "    return model.config.id2label[scores.argmax().item()]\n",
+    "categories": "    return [name for index, name in model.config.id2label.items() if scores[index] > 0]\n",
+    "number": "    return scores.item()\n",
+}
+_TAG_WORDS = """
+def predict(words):  # a tag for each word in the list, or None beyond the length limit
+    encoded = tokenizer(" ".join(words), truncation=True, return_tensors="pt")
+    best = model(encoded.input_ids).logits[0].argmax(dim=1).tolist()
+    tags, start = [], 0
+    for word in words:
+        tokens = map(encoded.char_to_token, range(start, start + len(word)))
+        first = next((token for token in tokens if token is not None), None)
+        tags.append(None if first is None else model.config.id2label[best[first]])
+        start += len(word) + 1
+    return tags
+"""
+_REWRITE = """
+def encode(text):
+    return tokenizer(text, truncation=True, return_tensors="pt").input_ids
+
+def predict(text):
+    return tokenizer.decode(model.generate(input_ids=encode(text))[0], skip_special_tokens=True)
+"""
+_ENCODE_CHAT = """
+def encode(prompt):  # a text, or a list of messages
+    messages = [{"role": "user", "content": prompt}] if isinstance(prompt, str) else prompt
+    return tokenizer.apply_chat_template(messages, add_generation_prompt=True, return_tensors="pt").input_ids
+"""
+_ENCODE_TEXT = """
+def encode(prompt):
+    ids = tokenizer({text}, return_tensors="pt").input_ids
+    return ids[:, :-1] if ids[0, -1] == tokenizer.eos_token_id else ids
+"""
+_CONTINUE = """
+def predict(prompt):
+    ids = encode(prompt)
+    tokens = model.generate(input_ids=ids, attention_mask=ids.new_ones(ids.shape))
+    return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
+"""
+_ADAPTER = """\
+The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model's name or folder:
+```python
+from peft import PeftModel
+from transformers import AutoConfig, {auto_class}{imports}
+
+config = AutoConfig.from_pretrained(".")
+base = {auto_class}.from_pretrained(
+    "BASE MODEL", config=config, dtype="float32", {option}
+)
+model = PeftModel.from_pretrained(base, "{folder}")
+```
+"""
+
+
+def describe_usage(recipe: TransformersRecipe) -> str:
+    """Return the section's text in Markdown. Its first block of code defines `predict`."""
+    code = f"```python\n{_loading_code(recipe)}{_predicting_code(recipe)}```\n"
+    return "\n".join(filter(None, (_introduction(recipe), code, _describe_rounding(recipe), _adapter_usage(recipe))))
+
+
+def _introduction(recipe: TransformersRecipe) -> str:
+    text = "Run this code in the model's folder, and call `predict`."
+    kinds = ("image",) if recipe.task is Task.IMAGE_CLASSIFICATION else ("text", "words", "messages")
+    inputs = [each for each in recipe.columns if each.role in ("input", "prompt") and each.kind in kinds]
+    prompts = [each for each in inputs if each.role == "prompt"]
+    if inputs:
+        names = ", ".join(repr(each.name) for each in prompts or inputs)
+        joined = ", joined by an empty line" if len(prompts) > 1 else ""
+        text += f" Input columns: {escape_markdown(names)}{joined}."
+    return text
+
+
+def _loading_code(recipe: TransformersRecipe) -> str:
+    arguments = '"."'
+    if recipe.needs_unrounded_copy:
+        arguments += f', subfolder="{UNROUNDED_FOLDER}"'
+    elif recipe.dtype is not FloatType.FLOAT32:
+        arguments += ', dtype="float32"'  # as the job computed
+    template = _LOAD_IMAGE_MODEL if recipe.task is Task.IMAGE_CLASSIFICATION else _LOAD_TEXT_MODEL
+    return template.format(auto_class=recipe.task.traits.auto_class, arguments=arguments)
+
+
+def _predicting_code(recipe: TransformersRecipe) -> str:
+    label_kind = recipe.task.traits.label_kind
+    if label_kind == "tags":
+        return _TAG_WORDS
+    if label_kind:
+        scoring = _SCORE_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _SCORE_TEXT
+        return scoring + _ANSWERS[label_kind]
+    if recipe.task is Task.SEQ2SEQ:
+        return _REWRITE
+    if recipe.prompt_format is PromptFormat.CHAT:
+        return _ENCODE_CHAT + _CONTINUE
+    ends_line = recipe.prompt_format is PromptFormat.LINE
+    text = r'prompt if prompt[-1:].isspace() else prompt + "\n"' if ends_line else "prompt"
+    return _ENCODE_TEXT.format(text=text) + _CONTINUE
+
+
+def _adapter_usage(recipe: TransformersRecipe) -> str:
+    if not recipe.lora:
+        return ""
+    if recipe.task.generates:
+        imports, option = ", GenerationConfig", 'generation_config=GenerationConfig.from_pretrained(".")'
+    else:
+        imports, option = "", "ignore_mismatched_sizes=True"  # the adapter replaces the head
+    auto_class = recipe.task.traits.auto_class
+    return _ADAPTER.format(folder=ADAPTER_FOLDER, auto_class=auto_class, imports=imports, option=option)
+
+
+def _describe_rounding(recipe: TransformersRecipe) -> str:
+    if recipe.dtype is FloatType.FLOAT32 or recipe.head_only:
+        return ""
+    measured = f"The validation split was measured before the weights were rounded to {recipe.dtype}"
+    if recipe.needs_unrounded_copy:
+        remedy = "The code loads them as they were trained. Without `subfolder`, it takes half the memory."
+    else:
+        remedy = "The adapter is not rounded: to predict with the model as it was trained, load it as follows."
+    return f"{measured}, which can undo much of a short training.\n{remedy}\n"

@@ -1,0 +1,104 @@
+"""For each task, the code in a model's card reproduces the card's score, in a process that cannot import Hydra."""
+
+import json
+import random
+import re
+
+import numpy as np
+import pytest
+from PIL import ExifTags, Image
+
+from hydra_node import Client, Config, JobRequest, TrainingOptions
+from hydra_node.models import memory_plan
+from hydra_node.models.recipe import Task
+from tests.support.model_cards import run_card_code
+from tests.support.training.pretrained import save_model
+
+pytestmark = pytest.mark.slow
+
+WORDS = ("good", "bad", "very", "film")
+RESPONSE_LOSS = """
+import torch
+def score(row):
+    assert isinstance(predict(row["prompt"]), str)
+    prompt = encode(row["prompt"])
+    response = tokenizer(row["completion"] + (tokenizer.eos_token or ""), return_tensors="pt").input_ids
+    if model.config.is_encoder_decoder:
+        return model(prompt, labels=response).loss.item()
+    labels = torch.cat([torch.full_like(prompt, -100), response], 1)
+    return model(torch.cat([prompt, response], 1), labels=labels).loss.item()
+"""
+SCORES = {
+    Task.TEXT_CLASSIFICATION: "score = lambda row: predict(row['premise'], row['hypothesis']) == row['label']",
+    Task.MULTI_LABEL: "score = lambda row: set(predict(row['text'])) == set(row['label'].split(','))",
+    Task.REGRESSION: "score = lambda row: abs(predict(row['text']) - row['score'])",
+    Task.TOKEN_CLASSIFICATION: (
+        "score = lambda row: all(tag in (None, true) for tag, true in zip(predict(row['tokens']), row['tags']))"
+    ),
+    Task.IMAGE_CLASSIFICATION: "score = lambda row: predict('../' + row['image']) == row['label']",
+}
+
+
+def save_photo(folder, number, is_top_dark):
+    """Save an oblong photo whose class shows only if its rotation, transparency or 16 bits are read correctly."""
+    gray = np.random.default_rng(number).integers(180, 255, (12 + number % 40, 20), dtype=np.uint8)
+    gray[: len(gray) // 2] //= 4
+    gray = gray if is_top_dark else gray[::-1]
+    rotated, transparent, deep = np.rot90(gray, 2), np.dstack([0 * gray, 255 - gray]), gray.astype(np.uint16) * 257
+    exif = Image.Exif()
+    exif[ExifTags.Base.Orientation] = 1 if number % 3 else 3
+    Image.fromarray((rotated, transparent, deep)[number % 3]).save(folder / f"{number}.png", exif=exif)
+    return f"{number}.png"
+
+
+def make_row(task, folder, number):
+    """Half of the texts are longer than the job's limit, and than the model's."""
+    words = random.Random(number).choices(WORDS, k=4 if task is Task.CAUSAL_LM or number % 2 else 120)
+    text = " ".join(words)
+    if task is Task.IMAGE_CLASSIFICATION:
+        return {"image": save_photo(folder, number, number % 2), "label": ("bottom", "top")[number % 2]}
+    return {
+        Task.TEXT_CLASSIFICATION: {"premise": text, "hypothesis": " ".join(words[:3]), "label": words[0]},
+        Task.MULTI_LABEL: {"text": text, "label": ",".join(sorted(set(words[:2])))},
+        Task.REGRESSION: {"text": text, "score": 5000.5 + 300 * WORDS.index(words[0])},
+        Task.TOKEN_CLASSIFICATION: {"tokens": [f"{w} very" for w in words], "tags": [f"B-{w}" for w in words]},
+    }.get(task, {"prompt": text, "completion": words[0]})
+
+
+@pytest.mark.parametrize(
+    ("task", "kind", "options"),
+    [
+        (Task.TEXT_CLASSIFICATION, "bert", {"max_length": 12}),
+        (Task.MULTI_LABEL, "bert", {"max_length": 6}),
+        (Task.REGRESSION, "llama", {"max_length": 12, "lora": 0}),
+        (Task.TOKEN_CLASSIFICATION, "bert", {"max_length": 12}),
+        (Task.IMAGE_CLASSIFICATION, "resnet", {"image_size": 24, "lora": 0}),
+        (Task.SEQ2SEQ, "t5", {"max_length": 12}),
+        (Task.CAUSAL_LM, "gpt2", {}),
+        (Task.CAUSAL_LM, "llama", {"max_length": 48}),
+    ],
+)
+def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, kind, options):
+    has_8_bits = (task, kind) == (Task.CAUSAL_LM, "llama")
+    if has_8_bits:
+        monkeypatch.setattr(memory_plan.MemoryPlanner, "fastest", lambda self, *_: self.smallest(lossless=False))
+    rows = [make_row(task, tmp_path, number) for number in range(120)]
+    (tmp_path / "train.json").write_text(json.dumps(rows[:90]))
+    (tmp_path / "test.json").write_text(json.dumps(rows[90:]))
+    config = {"decoder_start_token_id": 0, "eos_token_id": 3} if kind == "t5" else {}
+    request = JobRequest(
+        model=save_model(kind, tmp_path / "base", **config),
+        data=tmp_path / "train.json",
+        test=tmp_path / "test.json",
+        training=TrainingOptions(task=task, steps=30, batch=8, lr=0.02, **{"lora": 2} | options),
+    )
+    Client(Config(home=tmp_path / "home")).train_locally(request, tmp_path / "out")
+    card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
+    assert tmp_path.name not in card and ("only in 8 bits" in card) == has_8_bits
+
+    scoring = f"{SCORES.get(task, RESPONSE_LOSS)}\nresult = [score(row) for row in inputs]"
+    score = np.mean(run_card_code(tmp_path / "out", scoring, rows[90:]))
+    results = card.partition("## Results by group")[2]
+    stated, percent = re.search(r"(?:accuracy|absolute error|loss per token) ([\d.]+)(%?)", results).groups()
+    last_digit = 10 ** -len(stated.partition(".")[2])
+    assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)
