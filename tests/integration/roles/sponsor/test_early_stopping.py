@@ -59,7 +59,8 @@ async def test_a_paid_job_that_overfits_stops_pays_and_exports_its_best_step(tmp
     data = write_noisy(tmp_path / "rows.npz")
     async with Cluster.start(tmp_path, [Node("ann"), Node("bob")], [Node("validator")]) as cluster:
         options = (f"--steps={steps}", "--validation-split=0.5", "--early-stopping", f"--out={card.parent}")
-        await cluster.open_job("--model=mlp", f"--data={data}", "--reward=100", "--window=600", *options)
+        model = ("--model=mlp", f"--data={data}", "--label-kind=number", "--batch=16", "--lr=3e-4")
+        await cluster.open_job(*model, "--reward=100", "--window=600", *options)
         exported = await cluster.event(SPONSOR, "model")
         chain = cluster.client
         job = chain.escrow.job(1)

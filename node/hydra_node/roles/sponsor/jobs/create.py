@@ -38,6 +38,7 @@ from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
 from hydra_node.roles.sponsor.jobs.request import JobRequest
 from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.validation.own_job import OwnJob, save_own_job
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.allocator import release_freed_memory
@@ -89,8 +90,8 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             copy_inputs(planned.spec, store, WalletNode(session).block_store())
             if inputs.holdout:
                 records.save_holdout(session.config.home, planned.spec.digest(), inputs.holdout)
-            own = records.OwnJob(planned.preview, planned.validation)
-            records.save_own_job(session.config.home, planned.spec.digest(), own)
+            own = OwnJob(planned.preview, planned.validation)
+            save_own_job(session.config.home, planned.spec.digest(), own)
             escrow = partial(_escrow_and_follow, session, planned, price, key, request=request, delivery=delivery)
 
     # 4. Escrow the reward. Stay until validators hold the inputs or, with `wait`, until the job has ended.

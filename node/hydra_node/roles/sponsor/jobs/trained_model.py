@@ -23,9 +23,9 @@ from hydra_node.protocol import settlements
 from hydra_node.protocol.jobs.head import Certification, head_of
 from hydra_node.protocol.jobs.job import NoModelError, audit_warnings, checkpoint_limit, load_spec, pin_model
 from hydra_node.roles.sponsor.jobs.assurance import Assurance
-from hydra_node.roles.sponsor.jobs.evaluate.records import load_own_job
 from hydra_node.roles.sponsor.jobs.validation.curve import Metrics, ValidationCurve
 from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
+from hydra_node.roles.sponsor.jobs.validation.own_job import load_own_job
 from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
 from hydra_node.system.terminal import pluralize
 

@@ -1,23 +1,14 @@
-"""The jobs that this machine has planned, their test sets and their results, in private files that no node serves."""
+"""The test set that each job was given, and its model's latest results. All are private files, which no node serves."""
 
-import hashlib
-import logging
 from collections import deque
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, TypeVar
-
-import msgspec
+from typing import Any
 
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.errors import HydraError
-from hydra_node.models.preview import Preview
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
-from hydra_node.system import filesystem
-
-T = TypeVar("T")
-_log = logging.getLogger(__name__)
+from hydra_node.roles.sponsor.jobs.private_records import load_record, record_file, save_record
 
 KEPT_FRAMES = 16
 _frames = deque[Frame](maxlen=KEPT_FRAMES)
@@ -45,26 +36,18 @@ class _StoredHoldout:
         self.options = ReadOptions(**self.options)
 
 
-@dataclass(frozen=True)
-class OwnJob:
-    """What only the plan of a job knew: its `baseline`, and the number of its `validation_samples`."""
-
-    baseline: Preview | None
-    validation_samples: int
-
-
 def save_holdout(home: Path, spec_hash: bytes, holdout: Holdout) -> None:
     """Remember where a job's test set is. The spec identifies the job, which may have no number yet."""
     if isinstance(holdout.source, Frame):
         if holdout.source not in tuple(_frames):
             _frames.append(holdout.source)
         holdout = replace(holdout, source=replace(holdout.source, splits={}))
-    save_record(_file(home, "test-sets", spec_hash), holdout)
+    save_record(record_file(home, "test-sets", spec_hash), holdout)
 
 
 def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
     """Return what `save_holdout` has stored, if anything. A frame that this process does not hold has no splits."""
-    stored = load_record(_file(home, "test-sets", spec_hash), _StoredHoldout)
+    stored = load_record(record_file(home, "test-sets", spec_hash), _StoredHoldout)
     if stored is None:
         return None
     held = tuple(_frames)  # a copy, because another thread may add one
@@ -74,42 +57,9 @@ def load_holdout(home: Path, spec_hash: bytes) -> Holdout | None:
 
 def save_outcome(home: Path, checkpoint: str, outcome: Outcome) -> None:
     """Remember the outcome of the trained parameters with the CID `checkpoint`, in place of any earlier one."""
-    save_record(_file(home, "outcomes", checkpoint.encode()), outcome)
+    save_record(record_file(home, "outcomes", checkpoint.encode()), outcome)
 
 
 def load_outcome(home: Path, checkpoint: str) -> Outcome | None:
     """Return what `save_outcome` has stored, if anything."""
-    return load_record(_file(home, "outcomes", checkpoint.encode()), Outcome)
-
-
-def save_own_job(home: Path, spec_hash: bytes, own: OwnJob) -> None:
-    """Remember that this machine has planned the job with this spec."""
-    save_record(_file(home, "own-jobs", spec_hash), own)
-
-
-def load_own_job(home: Path, spec_hash: bytes) -> OwnJob | None:
-    """Return what `save_own_job` has stored, or None for a job whose program this machine cannot vouch for."""
-    return load_record(_file(home, "own-jobs", spec_hash), OwnJob)
-
-
-def _file(home: Path, folder: str, key: bytes) -> Path:
-    # Validators name the checkpoint, so it could be any text.
-    return home / folder / f"{hashlib.sha256(key).hexdigest()}.json"
-
-
-def save_record(file: Path, record: object) -> None:
-    """Write a value atomically, as private JSON."""
-    filesystem.private_directory(file.parent)
-    filesystem.write_private(file, msgspec.json.encode(record))
-
-
-def load_record(file: Path, kind: type[T]) -> T | None:
-    """Read what `save_record` has written, or None if the file is missing or damaged."""
-    try:
-        return msgspec.json.decode(filesystem.read_shared(file), type=kind)
-    except FileNotFoundError:
-        return None
-    except (OSError, msgspec.DecodeError, HydraError, RecursionError) as error:
-        # An export must not fail because of an evaluation.
-        _log.warning("ignoring %s: %s", file, error)
-        return None
+    return load_record(record_file(home, "outcomes", checkpoint.encode()), Outcome)

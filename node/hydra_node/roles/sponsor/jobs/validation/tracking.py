@@ -23,10 +23,10 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import load_spec
 from hydra_node.protocol.jobs.pace import segment_steps
-from hydra_node.roles.sponsor.jobs.evaluate.records import OwnJob, load_own_job
 from hydra_node.roles.sponsor.jobs.validation.curve import ValidationCurve, checkpoint_spacing
 from hydra_node.roles.sponsor.jobs.validation.fetching import CheckpointFetcher
 from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
+from hydra_node.roles.sponsor.jobs.validation.own_job import OwnJob, load_own_job
 from hydra_node.roles.sponsor.jobs.validation.scoring import complete_curve
 
 POLL_SECONDS = 0.4
