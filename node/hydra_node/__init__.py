@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from hydra_node.gateway.pay.invitations import Invitation as Invitation
     from hydra_node.gateway.service import GatewayOptions as GatewayOptions
     from hydra_node.gateway.service import run_gateway as run_gateway
-    from hydra_node.models.builtin import classify as classify
     from hydra_node.models.options import TrainingOptions as TrainingOptions
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
     from hydra_node.roles.contributor.status import SubmissionStatus as SubmissionStatus

@@ -1,5 +1,6 @@
 """Run the code of a model card as its reader would: in the exported folder, and without Hydra."""
 
+import contextlib
 import json
 import re
 import subprocess
@@ -12,6 +13,20 @@ from typing import Any
 def card_code(folder: Path) -> list[str]:
     """Return the Python blocks of an exported model's card."""
     return re.findall(r"```python\n(.*?)```", (folder / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+
+
+def card_predict(folder: Path) -> Any:
+    """Return the function `predict` of an mlp's or cnn's card, defined in this process."""
+    names: dict[str, Any] = {}
+    code = card_code(folder)[0]
+    with contextlib.chdir(folder):
+        exec(code, names)
+    return names["predict"]
+
+
+def predictions(folder: Path, rows: Any) -> list[Any]:
+    """Return the labels or numbers that an mlp's or cnn's card predicts."""
+    return card_predict(folder)(rows).iloc[:, 0].tolist()
 
 
 def run_card_code(folder: Path, then: str, inputs: Any = None, *, without: Sequence[str] = ()) -> Any:

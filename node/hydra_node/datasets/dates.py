@@ -22,7 +22,7 @@ _EPOCH = datetime(1970, 1, 1)
 _SECOND = timedelta(seconds=1)
 EARLIEST = (datetime.min - _EPOCH) // _SECOND
 LATEST = (datetime.max - _EPOCH) // _SECOND
-_MAX_DEVIATIONS = 3
+MAX_DEVIATIONS = 3
 
 # Not from `calendar`, whose names follow the machine's language.
 _MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
@@ -84,7 +84,7 @@ def to_features(column: Column, seconds: NDArray[np.float64]) -> NDArray[np.floa
     is_missing = np.isnan(seconds)
     seconds = np.nan_to_num(seconds)
     # A model is used after the period that it was trained on. Without a limit, the trend would outweigh all else.
-    trend = np.clip((seconds - column.mean) / column.scale, -_MAX_DEVIATIONS, _MAX_DEVIATIONS)
+    trend = np.clip((seconds - column.mean) / column.scale, -MAX_DEVIATIONS, MAX_DEVIATIONS)
     weekday = np.equal.outer(seconds % WEEK // DAY, np.arange(7))
     known = np.column_stack([trend, *_cycle(seconds, YEAR), *_cycle(seconds, DAY), weekday])
     known[is_missing] = 0

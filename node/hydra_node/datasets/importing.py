@@ -10,7 +10,7 @@ from typing import Any
 from hydra_node.datasets import exporting, sharded
 from hydra_node.datasets.campaign_manifest import KeyLookup, locked_entries, no_keys
 from hydra_node.datasets.columns import Column, abbreviate, with_role
-from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.datasets.errors import InvalidDataError, KeyMissingError
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
 from hydra_node.datasets.readers.frames import Frame
@@ -115,6 +115,7 @@ def create(
     license_name: str,
     report: Report,
     like: Sequence[Column] = (),
+    refuse_further: bool = False,
 ) -> Cid:
     """Stream a file, folder, archive or hub dataset into a pinned dataset and return its CID.
 
@@ -125,6 +126,7 @@ def create(
         license_name: License of the data. With "none", a copy of a dataset keeps its license.
         report: Receives progress and a description of what was read or left out.
         like: The columns to read, if the rows will join other data. Default: inferred.
+        refuse_further: Refuse usable input columns that `like` lacks, instead of leaving them out.
 
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
@@ -135,6 +137,11 @@ def create(
     with scan(ipfs, source, options, report, publishes=True) as table:
         columns = table.columns_like(like) if like else table.infer_columns(keep_unused=options.keep_unused)
         extra = [name for name in table.profiles if name not in columns]
+        if refuse_further and (further := table.further_inputs(columns)):
+            raise InvalidDataError(
+                f"{table.name} has input columns that the model lacks: {abbreviate(further)}",
+                remedy="leave them out with --drop, or start anew with --model mlp",
+            )
         if like and extra:
             report(f"left out columns that the other data does not train on: {abbreviate(extra)}")
         rows = (row for _, row in table.rows(columns))

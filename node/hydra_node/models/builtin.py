@@ -1,13 +1,14 @@
-"""The small networks that train from scratch, `mlp` and `cnn`, and inference with them. Start at `draft`.
+"""The small built-in networks, `mlp` and `cnn`. Start at `draft`.
 
-The networks for images are defined here, and the one for tables is in `tables`.
+The networks for images are defined here, and the one for tables is in `tables`. `exported` repeats their layers in
+ONNX operators.
 """
 
 import math
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from pathlib import Path
+from itertools import pairwise
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -17,18 +18,17 @@ from torch import Tensor, nn
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import split_order
-from hydra_node.compute.engine import serialization
 from hydra_node.compute.exact.seeding import seeded
 from hydra_node.datasets import sharded
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, with_role
+from hydra_node.datasets.columns import Column, Row, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.features import feature_shape, lacks_gaps, one_hot_ranges, to_features
-from hydra_node.datasets.readers import frames
-from hydra_node.datasets.readers.values import converter, to_name
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models import continuing
 from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, classification_loss, count_trainable
+from hydra_node.models.exported.weights import CNN_CHANNELS, MAX_FEATURES, MLP_WIDTH, ExportedNetwork, count_outputs
 from hydra_node.models.hyperparameters import (
     FROM_SCRATCH,
     Defaults,
@@ -37,13 +37,12 @@ from hydra_node.models.hyperparameters import (
     table_defaults,
     validation_size,
 )
-from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names, label_column
+from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions, class_names
 from hydra_node.models.preview import Preview, score_preview
-from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
+from hydra_node.models.recipe import NetworkRecipe, SmallModel
 from hydra_node.models.splitting import EncodedRow, fingerprint, split_rows
 from hydra_node.models.tables.network import TableNetwork, build_table_network, table_loss
 
-MAX_FEATURES = MAX_ROW_BYTES // 8
 _READ_VALUES = 1 << 20
 _OUTPUT_SCALE = 0.1
 # Limits on the rows that planning fits a baseline to, and on those that it scores.
@@ -70,7 +69,7 @@ class _Baseline(NamedTuple):
 def build(network: SmallModel, shape: tuple[int, ...], classes: int) -> nn.Module:
     """Return a new network that maps images (N, *shape) to logits (N, classes). Raises InvalidRequestError."""
     if network is SmallModel.MLP:
-        layers = [nn.Flatten(), nn.Linear(math.prod(shape), 64), nn.ReLU(), nn.Linear(64, classes)]
+        layers = [nn.Flatten(), nn.Linear(math.prod(shape), MLP_WIDTH), nn.ReLU(), nn.Linear(MLP_WIDTH, classes)]
     else:
         layers = _convolutional_layers(shape, classes)
     for layer in layers:
@@ -95,9 +94,9 @@ def _convolutional_layers(shape: tuple[int, ...], classes: int) -> list[nn.Modul
     channels = math.prod(shape[:-2])
     height, width = shape[-2:]
     layers: list[nn.Module] = [nn.Flatten(), nn.Unflatten(1, (channels, height, width))]
-    for inputs, outputs in ((channels, 16), (16, 16), (16, 24), (24, 24)):
+    for inputs, outputs in pairwise((channels, *CNN_CHANNELS)):
         layers += [nn.Conv2d(inputs, outputs, kernel_size=3, padding=1), nn.ReLU()]
-    return [*layers, nn.MaxPool2d(2), nn.Flatten(), nn.Linear(24 * (height // 2) * (width // 2), classes)]
+    return [*layers, nn.MaxPool2d(2), nn.Flatten(), nn.Linear(CNN_CHANNELS[-1] * (height // 2) * (width // 2), classes)]
 
 
 def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Tensor]:
@@ -106,25 +105,26 @@ def network_loss(module: nn.Module, batch: Mapping[str, Tensor]) -> dict[str, Te
 
 
 def draft(
-    ipfs: IpfsClient, network: SmallModel, data: sharded.DatasetReader, options: TrainingOptions, note: Note
+    ipfs: IpfsClient,
+    network: SmallModel,
+    data: sharded.DatasetReader,
+    options: TrainingOptions,
+    note: Note,
+    *,
+    start: ExportedNetwork | None = None,
 ) -> Draft:
     """Build a network for a dataset, and store the dataset's rows as normalized features.
+
+    To continue from the network `start`, the dataset must have been gathered for that network's columns.
 
     Raises:
         InvalidRequestError: The data or the options do not suit the network, or a feature is not finite.
         InvalidDataError: A value does not fit its column.
     """
-    if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
-        raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
+    _check_request(network, data, options)
+    if start:
+        continuing.check_extension(start.recipe.columns, data.used_columns())
     shape = feature_shape(data.used_columns())
-    if math.prod(shape) > MAX_FEATURES:
-        raise InvalidRequestError(f"a row has {math.prod(shape):,} features", expected=f"at most {MAX_FEATURES:,}")
-    for column in with_role(data.columns, "input"):
-        if column.kind in ("text", "messages"):
-            raise InvalidRequestError(
-                f"--model {network.value} cannot learn from the text in column {column.name!r}",
-                remedy="use a pretrained text model, or leave the column out with --drop",
-            )
     is_table = network is SmallModel.MLP and len(shape) == 1
     is_regression = is_table and any(label.kind == "number" for label in with_role(data.columns, "label"))
     if is_regression:
@@ -158,16 +158,48 @@ def draft(
             module = build(network, shape, outputs)
             recipe = NetworkRecipe(network, data.used_columns())
             baseline = _fit_to_pixels(train) if split.held_out else None
+    description = network.value
+    if start:
+        module, recipe = _continue_from(start, module, data, note)
+        description += ", continued"  # the folder's path is private, and may be temporary
     return Draft(
         module=module,
         loss=table_loss if is_table else network_loss,
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
         schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module), repeats=split.repeats),
-        provenance={"description": network.value, "dataset": str(data.cid)},
+        provenance={"description": description, "dataset": str(data.cid)},
         recipe=recipe,
         preview=_preview(module, baseline, len(train.labels), validation),
     )
+
+
+def _check_request(network: SmallModel, data: sharded.DatasetReader, options: TrainingOptions) -> None:
+    if any((options.task, options.lora, options.head_only, options.max_length, options.image_size)):
+        raise InvalidRequestError("--task, --lora, --head-only, --max-length and --image-size need a pretrained model")
+    features = math.prod(feature_shape(data.used_columns()))
+    if features > MAX_FEATURES:
+        raise InvalidRequestError(f"a row has {features:,} features", expected=f"at most {MAX_FEATURES:,}")
+    for column in with_role(data.columns, "input"):
+        if column.kind in ("text", "messages"):
+            raise InvalidRequestError(
+                f"--model {network.value} cannot learn from the text in column {column.name!r}",
+                remedy="use a pretrained text model, or leave the column out with --drop",
+            )
+
+
+def _continue_from(
+    start: ExportedNetwork, untrained: nn.Module, data: sharded.DatasetReader, note: Note
+) -> tuple[nn.Module, NetworkRecipe]:
+    """Return an exported network and its recipe, grown to fit the data for which `untrained` was built."""
+    note(f"continuing from the weights of a trained {start.recipe.network}")
+    label = with_role(data.columns, "label")[0]
+    classes = {row[label.name] for row in data} if label.names else set()
+    for change in continuing.describe_changes(start.recipe.columns, data.used_columns(), classes):
+        note(change)
+    fitted = untrained.encoding if isinstance(untrained, TableNetwork) else None
+    grown = continuing.grow(start, data.used_columns(), fitted)
+    return to_module(grown).train(), grown.recipe
 
 
 def _image_defaults(network: SmallModel, shape: tuple[int, ...]) -> Defaults:
@@ -205,7 +237,7 @@ def _sample_splits(stored: sharded.DatasetReader, held_out: int, seed: int, limi
 
 def _fit_to_pixels(train: _Examples) -> _Baseline | None:
     """Fit a logistic regression to images, unless they are all of one class."""
-    from sklearn.linear_model import LogisticRegression  # predicting with an export should not wait for this
+    from sklearn.linear_model import LogisticRegression  # evaluating an export should not wait for this
 
     if len(np.unique(train.labels)) < 2:
         return None
@@ -228,57 +260,15 @@ def _preview(module: nn.Module, baseline: _Baseline | None, fitted: int, validat
     return score_preview(labels, outputs, baseline.predict(features), baseline.method, fitted)
 
 
-def load_exported(path: str | Path) -> nn.Module:
-    """Load an exported `mlp` or `cnn`. A transformers model loads with `from_pretrained` instead.
-
-    Args:
-        path: Folder or .safetensors file written by `hydra-node job export`.
-
-    Returns:
-        A CPU module in eval mode that maps normalized features of shape (N, ...) to logits of shape (N, classes),
-        or for regression to numbers of shape (N, 1) in the unit of the label.
-
-    Raises:
-        InvalidTensorsError: The file is not valid safetensors.
-        UnsupportedModelError: The file holds another kind of model, or its tensors do not match its description.
-    """
-    return _load(Path(path))[0]
-
-
-def classify(path: str | Path, rows: Sequence[Mapping[str, Any]] | frames.InMemoryData) -> list[str] | list[float]:
-    """Predict class names or numbers with an exported `mlp` or `cnn`, encoding the inputs as in training.
-
-    Args:
-        path: Folder or .safetensors file written by `hydra-node job export`.
-        rows: At least one row with a value for each input column, as in the source data. None is a missing value, and
-            an image is the bytes of its file. It may also be a DataFrame or a `datasets.Dataset`. A category that
-            training lacked counts as missing.
-
-    Returns:
-        The most likely class of each row, or for regression its number in the unit of the label.
-
-    Raises:
-        InvalidDataError: A column is absent or a value does not fit it.
-    """
-    if frames.is_in_memory(rows):
-        frame = frames.to_frame(rows)
-        rows = [row for table in frame.splits.values() for _, row in frames.read_split(table, frame.name)]
-    if not isinstance(rows, Sequence) or not rows or not isinstance(rows[0], Mapping):
-        raise InvalidDataError("no rows to classify", expected="a list of dicts, a DataFrame or a datasets.Dataset")
-    module, recipe = _load(Path(path))
-    inputs = with_role(recipe.columns, "input")
-    converted: list[dict[str, Any]] = [{} for _ in rows]
-    for column in inputs:
-        convert = converter(column)
-        for index, row in enumerate(rows):
-            try:
-                value = row[column.name]
-                is_new_category = column.kind == "category" and to_name(value) not in column.names
-                converted[index][column.name] = None if is_new_category else convert(value)
-            except (KeyError, ValueError, TypeError) as error:
-                reason = "absent" if isinstance(error, KeyError) else error
-                raise InvalidDataError(f"row {index + 1}, column {column.name!r}: {reason}") from error
-    return predict_rows(module, recipe, converted)
+def to_module(network: ExportedNetwork) -> nn.Module:
+    """Return an exported network as a module in eval mode, which reads normalized features."""
+    recipe, tensors = network
+    shape = feature_shape(recipe.columns)
+    outputs = count_outputs(recipe)
+    with torch.device("meta"):  # draws no random weights
+        module = TableNetwork(recipe.table, outputs) if recipe.table else build(recipe.network, shape, outputs)
+    module.load_state_dict({name: torch.from_numpy(each) for name, each in tensors.items()}, assign=True)
+    return module.eval()
 
 
 def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) -> list[str] | list[float]:
@@ -288,34 +278,12 @@ def predict_rows(module: nn.Module, recipe: NetworkRecipe, rows: Sequence[Row]) 
     filled = [row | {name: mean for name, mean in means.items() if row[name] is None} for row in rows]
     features, _ = to_features(inputs, filled)
     with torch.no_grad():
-        outputs = module(torch.from_numpy(features))
+        forward = module.unscaled_outputs if isinstance(module, TableNetwork) else module
+        outputs = forward(torch.from_numpy(features))
     if not recipe.output_scaling:
         names = class_names(recipe.columns)
         return [names[index] for index in outputs.argmax(dim=1)]
     if not outputs.isfinite().all():
         raise UnsupportedModelError("the model's output is not finite", remedy="train it with a lower --lr")
-    return [float(number) for number in outputs[:, 0]]
-
-
-def _load(path: Path) -> tuple[nn.Module, NetworkRecipe]:
-    if path.is_dir():
-        path /= WEIGHTS_FILE
-    tensors, metadata = serialization.load(path.read_bytes())
-    recipe = decode_recipe(metadata[RECIPE_KEY].encode()) if RECIPE_KEY in metadata else None
-    if not isinstance(recipe, NetworkRecipe):
-        raise UnsupportedModelError(
-            f"{path} is not an exported mlp or cnn", remedy="load it with from_pretrained or load_state_dict"
-        )
-    shape = feature_shape(recipe.columns)
-    label = label_column(recipe.columns, "number" if recipe.output_scaling else "category")
-    outputs = 1 if label.kind == "number" else len(class_names(recipe.columns))
-    # The recipe's sizes are untrusted, so nothing is allocated for them: the module takes over the file's tensors.
-    with torch.device("meta"):
-        module = TableNetwork(recipe.table, outputs) if recipe.table else build(recipe.network, shape, outputs)
-    try:
-        module.load_state_dict({name: torch.from_numpy(each) for name, each in tensors.items()}, assign=True)
-    except RuntimeError as error:
-        raise UnsupportedModelError(f"the tensors in {path} do not match its {recipe.network}") from error
-    if isinstance(module, TableNetwork) and not module.encoding.can_read(shape):
-        raise UnsupportedModelError(f"the tensors in {path} do not match its columns")
-    return module.eval(), recipe
+    scale, mean = recipe.output_scaling
+    return [float(number) * scale + mean for number in outputs[:, 0]]

@@ -17,6 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import buckets, builtin, packaging, phones, sample_text
 from hydra_node.models.draft import Draft, naming_the_architecture
+from hydra_node.models.exported.weights import find_network
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
 from hydra_node.models.options import Note, TrainingOptions
@@ -40,9 +41,11 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
     data = sharded.open_dataset(ipfs, dataset)
     for name, limit in data.crowded_columns().items():
         note(f"column {name!r} has over {limit:,} categories; built-in networks read the rarest new ones as missing")
-    if model in tuple(SmallModel):
-        options.reject_changed(f"--model {model}", "source_language", "target_language")
-        drafted = builtin.draft(ipfs, SmallModel(model), data, options, note)
+    start = find_network(model)
+    if start or model in tuple(SmallModel):
+        network = start.recipe.network if start else SmallModel(model)
+        options.reject_changed(f"--model {network}", "source_language", "target_language")
+        drafted = builtin.draft(ipfs, network, data, options, note, start=start)
         return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 

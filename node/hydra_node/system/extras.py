@@ -24,7 +24,7 @@ class Extra(StrEnum):
 
 _MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
-    Extra.SPONSOR: (*_MODELS, "datasets", "peft", "scipy", "sentencepiece", "sklearn", "threadpoolctl"),
+    Extra.SPONSOR: (*_MODELS, "datasets", "onnx", "peft", "scipy", "sentencepiece", "sklearn", "threadpoolctl"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),
     Extra.DEVNET: ("eth",),
     Extra.GPU: ("pyopencl",),

@@ -17,7 +17,6 @@ from harness.planning import plan_request
 from hydra_node.chain.bindings.structs import JobTerms, TrainingTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.compute.spec import TrainingSpec
-from hydra_node.models.builtin import load_exported
 from hydra_node.models.options import TrainingOptions
 from hydra_node.p2p.host import Host
 from tests.browser.dashboard.test_dashboard import TIMEOUT_MS
@@ -31,6 +30,7 @@ from tests.support.browser import (
     dashboard,
     require_browser,
 )
+from tests.support.model_cards import card_predict
 from tests.support.training import trainers
 from tests.support.validator.audited_job import publish_dataset
 from tests.support.validator.validators import HYDRA, World, digits_files, running_world
@@ -125,7 +125,7 @@ def test_follow_a_job_and_download_its_model(scene: Scene, width: int, tmp_path:
         page.get_by_role("link", name="Download").click()
     with zipfile.ZipFile(download.value.path()) as archive:
         archive.extractall(tmp_path)
-    assert load_exported(tmp_path / "hydra-job-1")
+    assert card_predict(tmp_path / "hydra-job-1")
     expect(page.locator("#job-model")).to_contain_text("after training")
     expect(page.locator("#job-summary")).to_contain_text("Validation accuracy")
     expect(page.locator("#job-curves canvas")).to_have_count(2)

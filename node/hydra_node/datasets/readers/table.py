@@ -224,6 +224,18 @@ class Table:
                 raise InvalidDataError(f"{self.name}: {flagged.what}", remedy="remove those rows, or that column")
             self.report(f"WARNING: {self.name}: {flagged.what}")
 
+    def further_inputs(self, columns: Mapping[str, Column]) -> list[str]:
+        """Return the names of usable inputs that the result of `columns_like` leaves out."""
+        if any(column.kind == "image" for column in columns.values()):
+            return []  # the other columns describe the photos
+        omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
+        settled = {*columns, *omitted, *self.options.skipped_values()}
+        return [
+            name
+            for name, profile in self.profiles.items()
+            if name not in settled and (profile.kind in ("number", "category", "array") or profile.has_dates)
+        ]
+
     def rows(self, columns: Mapping[str, Column]) -> Iterator[tuple[str, Row]]:
         """Yield the location and values of each row, given the target column for each source column to read."""
         self.screen(columns)
@@ -261,6 +273,9 @@ class Table:
             return replace(column, dtype=own.dtype, scale=self.options.scale or column.scale)
         # Where the other data has gaps, it has read "?" and the like as one.
         further = [each for each in own.names if not (column.missing and each in values.MISSING)]
+        if column.kind == "category":
+            known = values.index_spellings(column.names)
+            further = [each for each in further if each not in known]
         return replace(column, names=tuple(dict.fromkeys([*column.names, *further])), missing=own.missing)
 
     def _observe(self, row: int, where: str, name: str, value: Any) -> None:

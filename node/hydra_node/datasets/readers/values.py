@@ -4,7 +4,7 @@ import ast
 import json
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from typing import Any
@@ -61,7 +61,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
     converters: dict[str, Callable[[Any], Any]] = {
         "text": to_text,
         "number": partial(_to_date, column.date) if column.date else _to_number,
-        "category": partial(_to_category, indices),
+        "category": partial(_to_category, column.names, index_spellings(column.names)),
         "categories": lambda names: sorted(set(_to_indices(indices, names))),
         "tags": partial(_to_indices, indices),
         "words": _to_words,
@@ -119,10 +119,20 @@ def name_of(column: Column, cell: Any) -> str:
     return to_name(cell)
 
 
-def _to_category(indices: dict[str, int], value: Any) -> int | None:
+def index_spellings(names: Sequence[str]) -> dict[str, int]:
+    """Return the index of each category by its spellings. JSON's true is pandas' True and a spreadsheet's TRUE."""
+    indices = {name: index for index, name in enumerate(names)}
+    for index, name in enumerate(names):
+        if name.lower() in ("true", "false"):
+            for spelling in (name.lower(), name.title(), name.upper()):
+                indices.setdefault(spelling, index)
+    return indices
+
+
+def _to_category(names: Sequence[str], indices: dict[str, int], value: Any) -> int | None:
     name, _ = parse(to_text(value))
     if name not in indices and name not in MISSING:
-        raise ValueError(f"{name[:60]!r} is not one of {abbreviate(list(indices))}")
+        raise ValueError(f"{name[:60]!r} is not one of {abbreviate(names)}")
     return indices.get(name)
 
 

@@ -40,13 +40,6 @@ class TableEncoding(nn.Module):
         self.means = nn.Buffer(torch.zeros(bins + thresholds))
         self.scales = nn.Buffer(torch.ones(bins + thresholds))
 
-    def can_read(self, shape: tuple[int, ...]) -> bool:
-        """Return whether a row of this shape has all the features that an untrusted encoding refers to."""
-        return len(shape) == 1 and all(
-            indices.dtype == torch.int32 and 0 <= indices.min() <= indices.max() < shape[0]
-            for indices in (self.bin_features, self.threshold_features)
-        )
-
     def forward(self, features: Tensor) -> Tensor:
         position_in_bin = (features.index_select(1, self.bin_features) - self.bin_starts) / self.bin_widths
         is_above = features.index_select(1, self.threshold_features) > self.thresholds

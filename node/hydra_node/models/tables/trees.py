@@ -130,7 +130,7 @@ def fit_trees(features: Features, labels: NDArray[Any], columns: TreeColumns) ->
     Returns:
         None if all labels are equal, or if the table has so many columns and classes that one round takes too long.
     """
-    # Predicting with an exported model should not wait for these imports.
+    # Evaluating an exported model should not wait for these imports.
     from sklearn.ensemble import HistGradientBoostingClassifier, HistGradientBoostingRegressor
     from threadpoolctl import threadpool_limits
 

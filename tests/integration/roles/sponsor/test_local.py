@@ -16,13 +16,14 @@ import torch
 from safetensors.torch import load_model
 from torch.nn import functional
 
-from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, classify, events
+from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, events
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.p2p.host import Host
 from hydra_node.runner import local_training
 from hydra_node.session.node import WalletNode
 from tests.support.commands import PASSWORD, Command, client_of, run_in, started, until
+from tests.support.model_cards import predictions
 
 
 def write_rows(path: Path, count: int, seed: int) -> Path:
@@ -52,7 +53,7 @@ def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, t
     request = replace(table, test=write_rows(tmp_path / "test.csv", 100, 2), group_by=["region"])
     exported = newcomer.train_locally(request, tmp_path / "out")
     assert exported.metrics["after"]["accuracy"] >= 0.9
-    assert classify(tmp_path / "out", [{"x": 2, "y": 1, "region": "north"}]) == ["yes"]
+    assert predictions(tmp_path / "out", [{"x": 2, "y": 1, "region": "north"}]) == ["yes"]
     card = (tmp_path / "out" / "README.md").read_text()
     assert any("worst class with 10+ rows: " in each.message for each in seen)
     assert "own machine" in card and "south" in card and "hydra-node job" not in card and "None" not in card
@@ -63,11 +64,8 @@ def test_a_local_run_exports_and_evaluates_a_model_and_keeps_nothing(newcomer, t
 def test_a_model_classifies_the_kinds_of_data_on_which_it_can_train(newcomer, table, tmp_path):
     newcomer.train_locally(table, tmp_path / "out")
     frame = pd.DataFrame({"x": [2, -2], "y": [1, -1], "region": ["north", "south"]})
-    for rows in (frame, datasets.Dataset.from_pandas(frame).class_encode_column("region")):
-        assert classify(tmp_path / "out", rows) == ["yes", "no"]
-    for wrong in ([], frame[:0], "rows.csv", {"x": 2}, frame.to_numpy(), [[2, 1, "north"]]):
-        with pytest.raises(HydraError, match="expected a list of dicts"):
-            classify(tmp_path / "out", wrong)
+    for rows in (frame, datasets.Dataset.from_pandas(frame)):
+        assert predictions(tmp_path / "out", rows) == ["yes", "no"]
 
 
 def test_the_errors_of_a_local_run_speak_of_no_pay_or_publication(newcomer, table, tmp_path):

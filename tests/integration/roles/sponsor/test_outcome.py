@@ -7,7 +7,7 @@ import pytest
 
 from harness.planning import store_program
 from harness.single_process import evaluate, train_single
-from hydra_node import Client, Config, classify
+from hydra_node import Client, Config
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.datasets import importing
@@ -24,6 +24,7 @@ from hydra_node.roles.sponsor.jobs.evaluate.measuring import measure
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from tests.integration.roles.sponsor.test_tasks import ROWS, T5_TOKENS
 from tests.support.ipfs.datasets import picture, write_files
+from tests.support.model_cards import predictions
 from tests.support.pipelines import predict
 from tests.support.training.pretrained import save_model
 
@@ -120,7 +121,7 @@ def test_a_class_that_the_first_model_lacks_counts_as_wrong(ipfs):
     assert "better: label=ant;" in wording.for_terminal(after)
 
     export.write_folder(ipfs, second, Path("out"), wording.for_card(after))
-    assert classify("out", rows) == [row["label"] for row in rows]
+    assert predictions(Path("out"), rows) == [row["label"] for row in rows]
     assert "| label=ant | 20 | 100.0% | 83.9% to 100.0% | 0.0% |" in Path("out/README.md").read_text()
 
 

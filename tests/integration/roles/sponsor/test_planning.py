@@ -27,13 +27,13 @@ from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.models import saving
-from hydra_node.models.builtin import classify
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.protocol.jobs import estimate
 from hydra_node.roles.sponsor.jobs import export, trained_model
 from hydra_node.runner import disk
 from tests.support.ipfs.datasets import entry_of
+from tests.support.model_cards import predictions
 from tests.support.sandbox import CONFIG_BOMB
 from tests.support.training.pretrained import CHAT_TEMPLATE, save_model
 from tests.support.training.programs import MemoryFile
@@ -405,9 +405,9 @@ def test_oversized_columns_are_refused_before_they_are_encoded(draft):
 
 def test_exported_table_model_classifies_raw_rows(ipfs, draft, tmp_path):
     export.write_folder(ipfs, train(ipfs, draft("mlp", TABLE, lr=0.05))[0], tmp_path / "out")
-    assert classify(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
-    with pytest.raises(HydraError, match="row 1, column 'x': absent"):
-        classify(tmp_path / "out", [{"y": 1}])
+    assert predictions(tmp_path / "out", [{"x": "0.05"}, {"x": 1.1}]) == ["negative", "positive"]
+    with pytest.raises(KeyError, match="'x'"):
+        predictions(tmp_path / "out", [{"y": 1}])
     card = (tmp_path / "out" / "README.md").read_text(encoding="utf-8")
     assert "Input columns: 'x', number" in card and "negative, positive" in card
 
@@ -420,7 +420,7 @@ def test_a_default_job_learns_a_small_table(ipfs, draft, tmp_path):
     rows = [dict(zip(flowers.feature_names, values, strict=True)) for values in flowers.data.tolist()]
     labeled = [row | {"label": target} for row, target in zip(rows, flowers.target.tolist(), strict=True)]
     export.write_folder(ipfs, train(ipfs, draft("mlp", ([*inputs, label], labeled)))[0], tmp_path / "out")
-    is_right = flowers.target_names[flowers.target] == classify(tmp_path / "out", rows)
+    is_right = flowers.target_names[flowers.target] == predictions(tmp_path / "out", rows)
     assert is_right.mean() > 0.93
 
 
@@ -430,7 +430,7 @@ def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_emp
     moments = range(0, dates.YEAR, dates.DAY)
     rows = [{"day": float(each), "label": int(dates.to_datetime(each).weekday() >= 5)} for each in moments]
     export.write_folder(ipfs, train(ipfs, draft("mlp", ([day, label], rows), lr=0.05))[0], tmp_path / "out")
-    assert classify(tmp_path / "out", [{"day": "2025-03-07"}, {"day": "08/03/2025"}]) == ["open", "closed"]
+    assert predictions(tmp_path / "out", [{"day": "2025-03-07"}, {"day": "08/03/2025"}]) == ["open", "closed"]
 
 
 def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
@@ -442,7 +442,7 @@ def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
     options = TrainingOptions(lr=0.05)
     spec = store_program(ipfs, draft_model(ipfs, "mlp", cid, options, print), options)
     export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")
-    assert classify(tmp_path / "out", rows) == ["negative", "positive"]
+    assert predictions(tmp_path / "out", rows) == ["negative", "positive"]
 
 
 def test_job_too_large_for_the_machine_is_refused_from_its_spec(draft, tmp_path):

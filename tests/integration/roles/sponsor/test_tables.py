@@ -6,13 +6,14 @@ import pytest
 import torch
 from sklearn.ensemble import HistGradientBoostingClassifier
 
-from hydra_node import Client, Config, JobRequest, classify, events
+from hydra_node import Client, Config, JobRequest, events
 from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models.compiler import draft_model
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs.local import plan_locally
+from tests.support.model_cards import predictions
 
 
 def train(tmp_path, **request):
@@ -27,7 +28,7 @@ def test_thresholds_among_skewed_and_irrelevant_columns_are_learned_as_by_boosti
     labels = np.where((table.x0 > 2) ^ table.x1.between(0.3, 6), "yes", "no")
     train(tmp_path, data=table.assign(label=labels)[:1000])
     free = HistGradientBoostingClassifier().fit(table[:1000], labels[:1000]).score(table[1000:], labels[1000:])
-    assert np.mean(labels[1000:] == classify(tmp_path / "out", table[1000:])) >= free - 0.02
+    assert np.mean(labels[1000:] == predictions(tmp_path / "out", table[1000:])) >= free - 0.02
 
 
 @pytest.mark.slow
@@ -39,7 +40,8 @@ def test_a_number_is_predicted_in_its_unit_despite_gaps_and_new_categories(tmp_p
     test.loc[300, ["area", "town"]] = None, "Rye"
     exported, seen = train(tmp_path, data=homes[:300], test=test, group_by=["town"])
 
-    predicted = classify(tmp_path / "out", test)
+    with pytest.warns(match="'town': 1 unknown.*Rye"):
+        predicted = predictions(tmp_path / "out", test)
     assert predicted[0] == pytest.approx(225_000, abs=25_000)
     [outcome] = (each.outcome for each in seen if isinstance(each, events.Evaluated))
     assert outcome["overall"]["score"]["value"] == pytest.approx((test.label - predicted).abs().mean(), rel=1e-3)
@@ -58,7 +60,7 @@ def test_a_noisy_table_is_not_memorized(tmp_path):
     labels[0] = "absent"  # a class of which no part can be held out
     train(tmp_path, data=table.assign(label=labels)[:400])
     free = HistGradientBoostingClassifier().fit(table[:400], labels[:400]).score(table[400:], labels[400:])
-    assert np.mean(labels[400:] == classify(tmp_path / "out", table[400:])) >= free + 0.02
+    assert np.mean(labels[400:] == predictions(tmp_path / "out", table[400:])) >= free + 0.02
 
 
 def test_held_out_rows_do_not_change_the_initial_model(ipfs):

@@ -18,7 +18,7 @@ def test_the_encoding_finds_the_threshold_that_matters() -> None:
     encoding = network.encoding
     assert encoding.threshold_features[0] == encoding.bin_features[0] == 1
     assert encoding.thresholds[0] == pytest.approx(2, abs=0.3)
-    assert encoding.can_read((6,)) and not encoding.can_read((5,))
+    assert encoding.bin_features.max() == 5
 
 
 @pytest.mark.parametrize(("labels", "outputs"), [([0], 2), ([0, 2], 3), ([7.5, 7.5], 1), ([1.0, 2.0], 1)])

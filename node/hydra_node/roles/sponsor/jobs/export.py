@@ -18,7 +18,7 @@ from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import WEIGHTS_FILE
+from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
 from hydra_node.roles.participant.listing import require_job
@@ -71,6 +71,10 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_res
     card = _card(ipfs, program, trained, test_results)
     folder.mkdir()
     save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
+    if isinstance(read_recipe(program), NetworkRecipe):
+        from hydra_node.models.exported.onnx_model import write_onnx  # the base installation lacks onnx
+
+        write_onnx(folder)
     (folder / CARD_FILE).write_bytes(card)
     if trained.metrics:
         (folder / "metrics.json").write_text(json.dumps(trained.metrics, indent=2), encoding="utf-8", newline="\n")

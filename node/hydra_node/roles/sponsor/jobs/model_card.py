@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.recipe import (
     WEIGHTS_FILE,
@@ -41,11 +42,6 @@ _METRIC_NOTES: dict[columns.LabelKind | None, str] = {
     "number": "- The loss refers to standardized labels. The error and the model's output have their original unit.",
     "tags": "- Loss and accuracy are per word, including words outside any entity.",
 }
-_NETWORK_USAGE = """\
-from hydra_node import classify  # needs Hydra with the extra "sponsor"
-
-row = {"COLUMN": "VALUE"}  # fill in each of the input columns above
-print(classify(".", [row]))"""
 
 
 def _metrics_section(trained: TrainedModel, recipe: Recipe) -> str:
@@ -72,7 +68,7 @@ def _usage(recipe: Recipe) -> str:
 
 def _code(recipe: Recipe) -> str:
     if isinstance(recipe, NetworkRecipe):
-        return _NETWORK_USAGE
+        return usage_code(recipe)
     return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
 
 

@@ -109,7 +109,9 @@ def plan(
         reading = options.for_reading(replace(request.columns, keep_unused=False))
         if not publishes and reading.personal_data == "stop":
             reading = replace(reading, personal_data="keep")
-        dataset = training_data.gather(ipfs, inputs.sources, reading, license_name=request.license_name, report=note)
+        dataset = training_data.gather(
+            ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
+        )
         if inputs.holdout:
             sources = inputs.sources.values()
             evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)

@@ -1,6 +1,7 @@
 """Turn the sources that a job names into its one dataset."""
 
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 
 from hydra_node.datasets import combining, importing, sharded
 from hydra_node.datasets.columns import Column, with_role
@@ -10,6 +11,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported.weights import find_network
 
 
 def gather(
@@ -19,6 +21,7 @@ def gather(
     *,
     license_name: str,
     report: Report,
+    model: str | Path | None = None,
 ) -> Cid:
     """Import the files among the sources, and combine all of them. Blocking; raises InvalidDataError.
 
@@ -28,19 +31,32 @@ def gather(
         options: How to read files.
         license_name: The license of the files.
         report: Receives what was read, matched and left out.
+        model: The job's model. If that is an exported `mlp` or `cnn`, the data must have its columns.
     """
+    start = find_network(model) if model else None
+    trained = start.recipe.columns if start else ()
+    _check_same_encoding(options, trained)
     # Datasets come first, because their columns are settled, whereas a file can be read to fit them.
     cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
     parts = {name: importing.open_readable(ipfs, cid) for name, cid in cids.items() if cid}
     for name in [each for each in sources if each not in parts]:
         like = next((first.used_columns() for first in parts.values()), ())
         _check_drop(options, like)
-        cid = importing.create(ipfs, sources[name], options, license_name=license_name, report=report, like=like)
+        cid = importing.create(
+            ipfs,
+            sources[name],
+            options,
+            license_name=license_name,
+            report=report,
+            like=like or trained,
+            refuse_further=bool(trained) and not like,
+        )
         parts[name] = sharded.open_dataset(ipfs, cid)
     if len(parts) == 1:
         [only] = parts.values()
-        return only.cid
-    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep)
+        if not trained or only.used_columns() == trained:
+            return only.cid
+    return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep, trained=trained)
 
 
 def warn_of_unread_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:
@@ -52,6 +68,19 @@ def warn_of_unread_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[
             "not read it; to keep it private, balance without it, or train with --local"
         )
         report(Notice(text, Topic.COLUMN_PUBLISHED))
+
+
+def _check_same_encoding(options: ReadOptions, trained: Sequence[Column]) -> None:
+    """Refuse options that contradict how a trained network reads its columns."""
+    for column in trained:
+        is_scaled = column.role == "input" and column.kind in ("number", "array") and not column.date
+        if is_scaled and options.scale not in (None, column.scale):
+            raise InvalidOptionError("--scale cannot change how a trained model reads numbers", remedy="remove --scale")
+        if column.role == "label" and options.label_kind not in (None, column.kind):
+            raise InvalidOptionError(
+                f"the model was trained to predict a {column.kind}",
+                remedy="remove --label-kind, or start anew with --model mlp",
+            )
 
 
 def _check_drop(options: ReadOptions, like: tuple[Column, ...]) -> None:

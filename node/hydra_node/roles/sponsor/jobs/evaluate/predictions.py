@@ -14,6 +14,7 @@ from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.models import builtin
+from hydra_node.models.exported.weights import read_network
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
 from hydra_node.roles.sponsor.jobs.evaluate.results import Metric
@@ -55,7 +56,7 @@ def predict(folder: Path, recipe: KnownRecipe, rows: Iterator[Row]) -> list[Pred
 
 
 def _run_network(folder: Path, recipe: NetworkRecipe, rows: Iterator[Row]) -> Iterator[Prediction]:
-    module = builtin.load_exported(folder)
+    module = builtin.to_module(read_network(folder))
     label = with_role(recipe.columns, "label")[0]
     while batch := list(islice(rows, _BATCH_ROWS)):
         predictions: Sequence[str | float] = builtin.predict_rows(module, recipe, batch)

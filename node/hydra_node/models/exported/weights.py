@@ -1,0 +1,116 @@
+"""Read the weights and the recipe of an exported `mlp` or `cnn`, which a stranger may have written."""
+
+import math
+from itertools import pairwise
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from safetensors import SafetensorError, safe_open
+
+from hydra_node.compute.engine import serialization
+from hydra_node.datasets.columns import MAX_ROW_BYTES, with_role
+from hydra_node.datasets.features import feature_shape
+from hydra_node.errors import UnsupportedModelError
+from hydra_node.models.options import class_names, label_column
+from hydra_node.models.recipe import RECIPE_KEY, WEIGHTS_FILE, NetworkRecipe, SmallModel, decode_recipe
+
+MAX_FEATURES = MAX_ROW_BYTES // 8
+MLP_WIDTH = 64
+"""The number of hidden units in an `mlp` for images."""
+CNN_CHANNELS = (16, 16, 24, 24)
+"""The number of output channels of each convolution in a `cnn`."""
+_INDICES = ("encoding.bin_features", "encoding.threshold_features")
+
+Shapes = dict[str, tuple[int, ...]]
+
+
+class ExportedNetwork(NamedTuple):
+    """A network's recipe, and the tensors of its state dict, which are known to fit the recipe."""
+
+    recipe: NetworkRecipe
+    tensors: dict[str, NDArray[Any]]
+
+
+def find_network(model: str | Path) -> ExportedNetwork | None:
+    """Return the exported network that a value of `--model` names, or None if it names any other model."""
+    path = _weights_file(Path(model).expanduser())
+    if str(model) in tuple(SmallModel) or not path.is_file():
+        return None
+    try:
+        with safe_open(path, framework="numpy") as file:  # reads only the header of what may be a large model
+            has_recipe = RECIPE_KEY in (file.metadata() or {})
+    except (SafetensorError, OSError):
+        return None  # the loader of pretrained models reports the damage
+    return read_network(path) if has_recipe else None
+
+
+def read_network(path: Path) -> ExportedNetwork:
+    """Read an exported folder or .safetensors file. No memory is allocated for sizes that only the recipe claims.
+
+    Raises:
+        HydraError: The file holds another kind of model, or its tensors do not fit its recipe.
+    """
+    tensors, metadata = serialization.load(_weights_file(path).read_bytes())
+    recipe = decode_recipe(metadata[RECIPE_KEY].encode()) if RECIPE_KEY in metadata else None
+    if not isinstance(recipe, NetworkRecipe):
+        raise UnsupportedModelError(f"{path} is not an exported mlp or cnn", remedy="choose another model")
+    if not _can_read_columns(recipe) or not _fits(recipe, tensors):
+        raise UnsupportedModelError(
+            f"the model's tensors and columns are not those of Hydra's {recipe.network}",
+            remedy="to inspect a job's bare tensors, export it with --out FILE.safetensors",
+        )
+    return ExportedNetwork(recipe, dict(tensors))
+
+
+def count_outputs(recipe: NetworkRecipe) -> int:
+    """Return the number of classes, or 1 for regression. Raises InvalidRequestError if the label is of another kind."""
+    label = label_column(recipe.columns, "number" if recipe.output_scaling else "category")
+    return 1 if label.kind == "number" else len(class_names(recipe.columns))
+
+
+def layer_shapes(recipe: NetworkRecipe) -> Shapes:
+    """Return the shape of each trained layer's weight, from input to output, by the layer's name in the state dict."""
+    shape = feature_shape(recipe.columns)
+    outputs = count_outputs(recipe)
+    if recipe.table:
+        width = recipe.table.width
+        encoded = recipe.table.bins + recipe.table.thresholds
+        return {"layers.0": (width, encoded), "layers.2": (width, width), "layers.4": (outputs, width)}
+    if recipe.network is SmallModel.MLP:
+        return {"1": (MLP_WIDTH, math.prod(shape)), "3": (outputs, MLP_WIDTH)}
+    channels = pairwise((math.prod(shape[:-2]), *CNN_CHANNELS))
+    kernels = [(after, before, 3, 3) for before, after in channels]
+    pooled = CNN_CHANNELS[-1] * (shape[-2] // 2) * (shape[-1] // 2)
+    return dict(zip(("2", "4", "6", "8", "12"), [*kernels, (outputs, pooled)], strict=True))
+
+
+def _weights_file(path: Path) -> Path:
+    return path / WEIGHTS_FILE if path.is_dir() else path
+
+
+def _can_read_columns(recipe: NetworkRecipe) -> bool:
+    shape = feature_shape(recipe.columns)
+    kinds = {column.kind for column in with_role(recipe.columns, "input")}
+    if not kinds <= {"number", "category", "array", "image"} or not 0 < math.prod(shape) <= MAX_FEATURES:
+        return False
+    if recipe.network is SmallModel.CNN:
+        return recipe.table is None and len(shape) in (2, 3) and min(shape[-2:]) >= 2
+    return (len(shape) == 1) == (recipe.table is not None)
+
+
+def _fits(recipe: NetworkRecipe, tensors: serialization.Tensors) -> bool:
+    expected: Shapes = {}
+    for layer, shape in layer_shapes(recipe).items():
+        expected |= {f"{layer}.weight": shape, f"{layer}.bias": shape[:1]}
+    if table := recipe.table:
+        expected |= {f"encoding.{name}": (table.bins,) for name in ("bin_features", "bin_starts", "bin_widths")}
+        expected |= {f"encoding.{name}": (table.thresholds,) for name in ("threshold_features", "thresholds")}
+        expected |= {f"encoding.{name}": (table.bins + table.thresholds,) for name in ("means", "scales")}
+    if {name: each.shape for name, each in tensors.items()} != expected:
+        return False
+    if any(each.dtype != (np.int32 if name in _INDICES else np.float32) for name, each in tensors.items()):
+        return False
+    features = math.prod(feature_shape(recipe.columns))
+    return all(0 <= tensors[name].min() <= tensors[name].max() < features for name in _INDICES if name in tensors)
