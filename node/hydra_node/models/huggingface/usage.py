@@ -4,6 +4,7 @@ Its `predict` prepares an input as the job did, which a default pipeline does no
 limit, divides words differently, and discards a photo's transparency. No text of the sponsor enters the code.
 """
 
+from hydra_node.datasets.columns import with_role
 from hydra_node.datasets.exporting import escape_markdown
 from hydra_node.models.recipe import ADAPTER_FOLDER, UNROUNDED_FOLDER, FloatType, PromptFormat, Task, TransformersRecipe
 
@@ -104,6 +105,9 @@ def _introduction(recipe: TransformersRecipe) -> str:
         names = ", ".join(repr(each.name) for each in prompts or inputs)
         joined = ", joined by an empty line" if len(prompts) > 1 else ""
         text += f" Input columns: {escape_markdown(names)}{joined}."
+    for column in with_role(recipe.columns, "system"):
+        form = "as a system message" if recipe.prompt_format is PromptFormat.CHAT else "followed by an empty line"
+        text += f" The column {escape_markdown(repr(column.name))} comes first, {form}."
     return text
 
 
