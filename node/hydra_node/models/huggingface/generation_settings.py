@@ -48,7 +48,7 @@ def _decoder_tokens(model: Any, tokenizer: Any) -> dict[str, Any]:
     inherited = model.generation_config
     target = tokenizer(text_target="a")["input_ids"]
     start = getattr(model.config, "decoder_start_token_id", inherited.decoder_start_token_id)
-    if hasattr(model, "prepare_decoder_input_ids_from_labels"):  # mBART starts from the target's language
+    if model.config.model_type in ("mbart", "plbart"):  # these start from the target's language
         start = int(model.prepare_decoder_input_ids_from_labels(torch.tensor([target]))[0, 0])
     settings: dict[str, Any] = {"decoder_start_token_id": start}
 

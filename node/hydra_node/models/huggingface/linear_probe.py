@@ -17,6 +17,9 @@ Floats = NDArray[np.floating]
 INVERSE_PENALTIES = (1, 10, 100, 1000)  # scikit-learn's C, for features whose variances add up to 1
 FOLDS = 5
 ENOUGH_TUNING_SAMPLES = 400  # after which the remaining folds are skipped
+TEMPERATURE = 3.0
+"""Divides the fitted scores, which changes no prediction. A layer that is already sure of its training samples sends
+almost no gradient into the model, whose features then stay as they are (Tomihari and Sato 2024, arXiv 2405.16747)."""
 _BIAS_SPREAD = 10.0  # of the prior on a new class's bias, which leaves it nearly free
 FEATURE_NOISE = 0.03
 """The relative error of its inputs that an output layer must tolerate. Rounding and the first steps both cause some."""
@@ -98,9 +101,10 @@ def extend(
     weights = (draws / draws.mean())[:, None]
 
     def loss_and_gradient(flat: Floats) -> tuple[float, Floats]:
-        scores = np.column_stack([best_known, inputs @ flat.reshape(added, -1).T])
+        # Among softened scores, a new class would lose merely because the other samples outnumber its own.
+        scores = TEMPERATURE * np.column_stack([best_known, inputs @ flat.reshape(added, -1).T])
         log_probabilities = log_softmax(scores, axis=1)
-        errors = weights * (np.exp(log_probabilities) - targets)
+        errors = TEMPERATURE * weights * (np.exp(log_probabilities) - targets)
         loss = flat @ flat / 2 - (weights * targets * log_probabilities).sum()
         return float(loss), flat + (errors[:, 1:].T @ inputs).ravel()
 

@@ -26,6 +26,7 @@ from hydra_node.models.draft import Draft, count_trainable
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.linear_probe import (
     FOLDS,
+    TEMPERATURE,
     Floats,
     LinearLayer,
     LinearProbe,
@@ -40,9 +41,6 @@ MAX_FITTED, MAX_SCORED = 4096, 1000  # samples
 MAX_OPERATIONS = 10**13
 """Limits the forward passes to about a minute on a laptop. A limit on time would make the result vary between runs."""
 MIN_SAMPLES_PER_CLASS = 2  # on average
-TEMPERATURE = 3.0
-"""Divides the fitted scores, which changes no prediction. A layer that is already sure of its training samples sends
-almost no gradient into the model, whose features then stay as they are (Tomihari and Sato 2024, arXiv 2405.16747)."""
 PROGRESS_SECONDS = 10.0
 _SORTED_TEXTS = 512
 _PHOTOS_AT_ONCE = 4
