@@ -14,8 +14,9 @@ from hydra_node.system.extras import MODULES, Extra
 from tests.support.paths import ROOT
 from tests.support.systems import needs_dev_tools
 
-NEVER_IMPORTED = {"coincurve", "defusedxml"}
-"""eth-keys loads coincurve as a much faster signing backend, and openpyxl loads defusedxml against XML bombs."""
+NEVER_IMPORTED = {"coincurve", "defusedxml", "sentencepiece"}
+"""eth-keys loads coincurve as a much faster signing backend, and openpyxl loads defusedxml against XML bombs.
+transformers loads sentencepiece for the tokenizers of OPUS-MT and M2M100."""
 OPTIONAL = {"ray"}
 """Optional dependencies, imported on demand."""
 
@@ -53,7 +54,7 @@ def test_declared_dependencies_match_imports() -> None:
     assert {module: names for module, names in used.items() if not names & declared} == {}
     assert declared - {name for names in used.values() for name in names} - NEVER_IMPORTED == set()
     for extra in Extra:
-        assert {name for module in MODULES[extra] for name in used[module]} == declared_for(extra)
+        assert {name for module in MODULES[extra] for name in used.get(module, {module})} == declared_for(extra)
 
 
 def installed_for(name: str, extras: set[str], found: dict[str, str]) -> None:
