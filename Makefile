@@ -152,7 +152,7 @@ _verify-demo:
 	$(MAKE) demo CHAIN=ganache
 
 $(filter _verify-contracts%,$(VERIFY_PARTS:%=_verify-%)): $(SLITHER)
-_verify-scoring: $(CLUSTER)
+_verify-scoring $(filter _verify-commands%,$(VERIFY_PARTS:%=_verify-%)): $(CLUSTER)
 _verify-schedules-%: DISTRIBUTION = worksteal
 
 _verify-%:
@@ -267,7 +267,7 @@ docs: $(DEV) ## build the documentation into build/site
 data: $(RUNTIME) ## download the public datasets of the benchmarks and slow tests into build/data
 	$(PY) -m scripts.fetch_data
 
-bench: $(NODE) $(OTHERS) ## after `make data`: run the benchmarks beside hivemind and torchft, and write build/benchmarks.md (ARGS=names)
+bench: $(NODE) $(CLUSTER) $(OTHERS) ## after `make data`: run the benchmarks beside hivemind and torchft, and write build/benchmarks.md (ARGS=names)
 	HYDRA_OTHERS="$(CURDIR)/.venv-others/bin/python" $(PY) -m benchmarks $(ARGS)
 
 # Types are checked for the platforms that the tests do not run on. direct_url.json would put a local path into the SBOM.

@@ -63,6 +63,7 @@ nav:
       - how-to/python.md
       - how-to/custom-model.md
       - how-to/sponsor-a-job.md
+      - how-to/verify-a-job.md
       - how-to/evaluate.md
       - how-to/review.md
       - how-to/run-a-validator.md

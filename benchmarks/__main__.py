@@ -57,6 +57,7 @@ BENCHMARKS = (
     Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
+    Benchmark("verify", "the workers' share of the CPU time of `job verify` on Ray"),
     Benchmark(
         "poisoning",
         "what a lying trainer can do to a model",

@@ -546,11 +546,18 @@ class GatewayResult(Event, frozen=True):
 
 
 class Verifying(Event, frozen=True):
-    """A replay starts at `step`, from a state whose `source` is "initial", "saved" or "validator"."""
+    """A replay starts at `step`, from a state whose `source` is "initial", "saved", "kept" or "validator"."""
 
     step: int
     stop: int
     source: str
+
+
+class ReplayPlanned(Event, frozen=True):
+    """Checkpoints divide a replay into `stretches`, of which `workers` are replayed at a time."""
+
+    stretches: int
+    workers: int
 
 
 class Verified(Event, frozen=True):
@@ -563,10 +570,14 @@ class Verified(Event, frozen=True):
 
 
 class FalseStep(Event, frozen=True):
-    """A certified step is false. `culprits` has the offense of each wallet."""
+    """A certified step is false. `culprits` has the offense of each wallet.
+
+    `checkpoint` is the optimizer step of the last kept checkpoint that the replay has proved true, if any.
+    """
 
     step: int
     culprits: dict[str, str]
+    checkpoint: int | None
 
 
 class MayAccuse(Event, frozen=True):

@@ -14,7 +14,7 @@ from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
-from hydra_node.runner import verification
+from hydra_node.runner import stretches, verification
 from hydra_node.runner.sandbox import JobSandbox
 from tests.support.validator.audited_job import FEE, AuditedJob
 
@@ -94,7 +94,8 @@ async def first_false_step(job: AuditedJob) -> tuple[verification.FalseCertified
             verification.CertifiedJob.load, job.sponsor, job.host.ipfs, job.job.job_id, sandbox
         )
         saved = verification.SavedProgress(Path(folder))
-        false = await verification.verify(certified, progress, job.head.step, saved=saved, on_step=lambda _: None)
+        planned = stretches.plan(certified, progress, job.head.step, [])
+        progress, false = await stretches.StretchReplay(certified, planned, saved).run()
     return None if false is None else (false, progress.state)
 
 

@@ -12,7 +12,7 @@ from hydra_node.p2p.node.peer import RELAY_SPEED, PeerOptions
 from hydra_node.roles.participant.account import Amount, confirm_stake
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
-from hydra_node.system import extras
+from hydra_node.system import extras, ray_cluster
 from hydra_node.system.options import Options
 from hydra_node.system.sandbox import confinement
 from hydra_node.system.sandbox.confinement import Reach
@@ -22,7 +22,6 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Opinion, Services
 from hydra_validator.committee.policy import Policy
 from hydra_validator.events import ResultChecked, ValidatorStarted
-from hydra_validator.scoring import pieces
 from hydra_validator.validator import Validator
 
 
@@ -81,7 +80,7 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         wei(options.max_bond),
     )
     if ray:
-        pieces.connect(ray)
+        ray_cluster.connect(ray)
     if shortfall := confinement.shortfall(Reach.CLUSTER if ray else Reach.of(device)):
         session.note(f"warning: {shortfall}")
     total = confirm_stake(session, chain, Role.VALIDATOR, options.stake)

@@ -1,9 +1,12 @@
-"""Replay a training job's certified steps on this machine, and accuse a false one."""
+"""Replay a training job's certified steps on this machine or a Ray cluster, and accuse a false one."""
 
 import asyncio
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
+
+import joblib
 
 from hydra_node import events
 from hydra_node.chain.bindings.events import Accused
@@ -22,34 +25,46 @@ from hydra_node.protocol.jobs.accusation_outcome import AccusationOutcome, outco
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
 from hydra_node.protocol.settlements import SettlementDocument
 from hydra_node.roles.participant.account import require_tokens
-from hydra_node.runner import accusations, verification
+from hydra_node.runner import accusations, stretches, verification
+from hydra_node.runner.checkpoints import KeptCheckpoints
+from hydra_node.runner.replay_workers import ReplayWorker, StartWorker, count_fitting, local_worker
 from hydra_node.runner.sandbox import JobSandbox
-from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, VerifiedState
+from hydra_node.runner.stretches import StretchReplay
+from hydra_node.runner.verification import CertifiedJob, FalseCertifiedStep, SavedProgress, StateFile, VerifiedState
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import if_interrupted
 from hydra_node.session.session import Session
-from hydra_node.system import terminal
+from hydra_node.system import ray_cluster, terminal
+from hydra_node.system.ray_cluster import RayConnection
 
 PROGRESS_SECONDS = 5.0
 
 
 @dataclass
 class _ProgressLines:
-    """Reports how far a replay from `first` to `stop` has got, every few seconds."""
+    """Reports every few seconds how many of `stop` steps are `done`."""
 
     listener: Listener
-    first: int
+    done: int
     stop: int
-    started: float
+    first_line_at: float | None = None
+    done_at_first_line: int = 0
     next_line_at: float = 0.0
 
-    def report(self, done: int) -> None:
+    def add(self, steps: int) -> None:
+        self.done += steps
         now = time.monotonic()
         if now < self.next_line_at:
             return
+        text = f"replayed {self.done:,} of {self.stop:,} steps"
+        if self.first_line_at is None:  # the speed is measured from here, without the start of the workers
+            self.first_line_at = now
+            self.done_at_first_line = self.done
+        elif self.done > self.done_at_first_line:
+            step_seconds = (now - self.first_line_at) / (self.done - self.done_at_first_line)
+            left = round(step_seconds * (self.stop - self.done))
+            text += f"; about {timedelta(seconds=left)} left"
         self.next_line_at = now + PROGRESS_SECONDS
-        left = round((now - self.started) * (self.stop - done) / (done - self.first))
-        text = f"replayed {done:,} of {self.stop:,} steps; about {timedelta(seconds=left)} left"
         self.listener(Notice(text, Topic.REPLAYING))
 
 
@@ -62,7 +77,9 @@ class JobVerification:
         client: Reads the chain. It needs a wallet only if `may_accuse` is set.
         number: The job's ID.
         report: Receives the progress and the verdict.
-        threads: The CPU threads that compute.
+        kept: The job's checkpoints on this machine, which are only read.
+        threads: The CPU threads that compute on this machine, in all sandboxes together.
+        cluster: The Ray cluster that replays instead of this machine, if any.
         may_accuse: Whether the user has agreed to a bond.
     """
 
@@ -70,7 +87,9 @@ class JobVerification:
     client: ChainClient
     number: int
     report: Listener
+    kept: KeptCheckpoints
     threads: int = 1
+    cluster: RayConnection | None = None
     may_accuse: bool = False
 
     async def run(self, first: int, stop: int | None) -> bool:
@@ -90,9 +109,9 @@ class JobVerification:
 
     async def _verify(self, host: Host, sandbox: JobSandbox, first: int, stop: int | None) -> bool:
         self.report(Busy("waiting for the job's model and data"))
-        certified = await asyncio.to_thread(
-            CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, self.threads
-        )
+        checkpoints = [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps() if step > 0]
+        threads = 1 if checkpoints else self.threads  # a guess, which usually saves loading the job again
+        certified = await asyncio.to_thread(CertifiedJob.load, self.client, host.ipfs, self.number, sandbox, threads)
         result = await asyncio.to_thread(self._latest_result, host)
         stop = self._end_of_range(certified, result, first, stop)
         spec = certified.spec
@@ -100,15 +119,27 @@ class JobVerification:
         await asyncio.to_thread(check_first_gradient, certified.model, certified.samples, spec.first_gradient)
 
         saved = SavedProgress(self.node.folder / "verify" / f"job-{self.number}-{spec.digest().hex()[:16]}")
-        progress = await self._start(host, certified, saved, first, stop)
-        lines = _ProgressLines(self.report, progress.state.step, stop, time.monotonic())
+        files = [*checkpoints, *saved.files()]
+        start = await self._start(host, certified, files, first, stop)
+        planned = await asyncio.to_thread(stretches.plan, certified, start, stop, files)
         with if_interrupted(
             self.report, Notice("the same command resumes the verification", Topic.INTERRUPTED, job=self.number)
         ):
-            false_step = await verification.verify(certified, progress, stop, saved=saved, on_step=lines.report)
+            if self.cluster is None:
+                certified, workers = await self._local_workers(certified, sandbox, len(planned))
+            else:
+                workers = await self._ray_workers(certified, sandbox, len(planned))
+            lines = _ProgressLines(self.report, stop - stretches.steps_left(planned), stop)
+            replay = StretchReplay(certified, planned, saved, lines.add)
+            progress, false_step = await replay.run(workers, takes_part=self.cluster is None)
+        if self.cluster is not None:
+            # Ray ends a process whose cluster has gone, and an accuser that stops serving its evidence loses the bond.
+            await asyncio.to_thread(self.cluster.close)
+
         if false_step is not None:
             sandbox.close()  # an accusation may take hours
-            await self._handle_false_step(host, false_step, progress.state)
+            checkpoint = await asyncio.to_thread(last_true_checkpoint, certified, checkpoints, progress)
+            await self._handle_false_step(host, false_step, progress.state, checkpoint)
             return False
 
         has_model = bool(result.model) and result.steps == stop
@@ -137,28 +168,62 @@ class JobVerification:
         return stop
 
     async def _start(
-        self, host: Host, certified: CertifiedJob, saved: SavedProgress, first: int, stop: int
+        self, host: Host, certified: CertifiedJob, files: list[StateFile], first: int, stop: int
     ) -> VerifiedState:
         """Return the nearest state from which the range can be reached, and say where it came from."""
-        progress = await asyncio.to_thread(saved.nearest, certified, first, stop, self.threads)
+        usable = [file for file in files if file.since <= first and file.step <= stop]
+        progress = await asyncio.to_thread(certified.latest_state, usable)
         source, origin = "saved", "the state that an earlier run saved"
+        if progress is not None and progress.since == progress.state.step:
+            source, origin = "kept", "a kept checkpoint, which has the certified digest"
         nearer = range(progress.state.step + 1 if progress else 1, first + 1)
         if nearer:
             self.report(Busy("waiting for a state from the validators"))
-            state = await verification.download_nearest(
-                host, self.client, certified, nearer, self.node.folder, threads=self.threads
-            )
+            state = await verification.download_nearest(host, self.client, certified, nearer, self.node.folder)
             if state is not None:
                 progress = VerifiedState(state.step, state)
                 source, origin = "validator", "a validator's state, which has the certified digest"
         if progress is None:
-            progress = VerifiedState(
-                0, await asyncio.to_thread(TrainState.initial, certified.model.program, self.threads)
-            )
+            progress = VerifiedState(0, await asyncio.to_thread(TrainState.initial, certified.model.program))
             source, origin = "initial", "the initial weights"
         step = progress.state.step
         self.report(events.Verifying(f"starting at step {step:,} from {origin}", step=step, stop=stop, source=source))
         return progress
+
+    async def _local_workers(
+        self, certified: CertifiedJob, sandbox: JobSandbox, stretch_count: int
+    ) -> tuple[CertifiedJob, list[StartWorker]]:
+        """Divide the threads among `sandbox` and further workers. Return the job with its share, and those workers."""
+        fitting = 1 + count_fitting(await asyncio.to_thread(sandbox.counted_bytes))
+        count = min(stretch_count, self.threads, fitting)
+        place = "on this machine"
+        if fitting < min(stretch_count, self.threads):
+            place += ", whose free memory allows no more"
+        self._report_plan(stretch_count, count, place)
+
+        own = await asyncio.to_thread(ReplayWorker.open, sandbox, certified.ipfs, certified.spec, self.threads // count)
+        certified = replace(certified, model=own.model, samples=own.samples)
+        return certified, [partial(local_worker, certified)] * (count - 1)
+
+    async def _ray_workers(self, certified: CertifiedJob, sandbox: JobSandbox, stretch_count: int) -> list[StartWorker]:
+        """Send the job's inputs to the cluster, and return as many workers as it can run and the job can use."""
+        from hydra_node.runner import ray_workers
+
+        worker_bytes = await asyncio.to_thread(sandbox.counted_bytes)
+        count = min(stretch_count, await asyncio.to_thread(ray_workers.capacity, certified.spec, worker_bytes))
+        self._report_plan(stretch_count, count, "on the Ray cluster")
+        self.report(Busy("waiting for the Ray cluster"))
+        inputs = await asyncio.to_thread(ray_workers.SharedInputs.upload, certified.ipfs, certified.spec)
+        return [partial(ray_workers.ray_worker, certified, inputs, worker_bytes)] * count
+
+    def _report_plan(self, stretch_count: int, at_once: int, place: str) -> None:
+        text = f"replaying {stretch_count} stretches between checkpoints, {at_once} at a time {place}"
+        if stretch_count == 1:
+            text = (
+                f"replaying serially {place}, because no kept checkpoint divides the remaining steps; "
+                "a sponsor's machine keeps checkpoints while it follows the job"
+            )
+        self.report(events.ReplayPlanned(text, job=self.number, stretches=stretch_count, workers=at_once))
 
     def _report_success(self, progress: VerifiedState, model: str | None) -> None:
         stop = progress.state.step
@@ -175,11 +240,16 @@ class JobVerification:
         )
         self.report(Notice(text, Topic.INVALID_CERTIFICATE, job=self.number))
 
-    async def _handle_false_step(self, host: Host, false_step: FalseCertifiedStep, state: TrainState) -> None:
+    async def _handle_false_step(
+        self, host: Host, false_step: FalseCertifiedStep, state: TrainState, checkpoint: int | None
+    ) -> None:
         culprits = {wallet: offense.value for wallet, offense in false_step.culprits.items()}
         offenses = "; ".join(f"{wallet} {offense}" for wallet, offense in culprits.items())
         text = f"FAILED: step {state.step:,} is false: {offenses}"
-        self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits))
+        if checkpoint is not None:
+            model = f"job:{self.number}@{checkpoint}"
+            text += f"\nto continue from the last true kept checkpoint, create a job with --model {model}"
+        self.report(events.FalseStep(text, job=self.number, step=state.step, culprits=culprits, checkpoint=checkpoint))
 
         at_stake = await asyncio.to_thread(self._stake_of, list(culprits))
         if not at_stake:
@@ -234,9 +304,22 @@ class JobVerification:
         return history.find(Accused, final=False, **own)[-1]
 
 
-def verify_job(session: Session, number: int, first: int, stop: int | None, *, accuse: bool, threads: int) -> bool:
-    """Replay a job's steps from `first` to before `stop`, and return whether they are true. See `Job.verify`."""
+def last_true_checkpoint(certified: CertifiedJob, checkpoints: list[StateFile], progress: VerifiedState) -> int | None:
+    """Return the optimizer step of the last intact checkpoint that a replay has proved true, if any. Blocking."""
+    if progress.since > 0:  # an earlier step may be false too
+        return None
+    latest = certified.latest_state([file for file in checkpoints if file.step <= progress.state.step])
+    if latest is None:
+        return None
+    return latest.state.step * certified.spec.inner_steps
 
+
+def verify_job(
+    session: Session, number: int, first: int, stop: int | None, *, accuse: bool, threads: int | None, ray: str
+) -> bool:
+    """Replay a job's steps from `first` to before `stop`, and return whether they are true. See `Job.verify`."""
+    if threads is not None and threads < 1:
+        raise InvalidOptionError(f"invalid --threads {threads}", expected="at least 1")
     client = session.signer if accuse else session.reader
     client.history.refresh()
     if accuse:  # ask now, because the replay may take days
@@ -245,7 +328,12 @@ def verify_job(session: Session, number: int, first: int, stop: int | None, *, a
         shown = client.currency.format(bond, "exact")
         session.confirm(f"If a step is false, stake {shown} as a bond and accuse it?")
 
+    kept = KeptCheckpoints.of_job(session.config.home, client, number)
+    thread_count = threads or joblib.cpu_count()
+    cluster = ray_cluster.connect(ray) if ray else None
+
     async def replay(report: Listener) -> bool:
-        return await JobVerification(WalletNode(session), client, number, report, threads, accuse).run(first, stop)
+        job = JobVerification(WalletNode(session), client, number, report, kept, thread_count, cluster, accuse)
+        return await job.run(first, stop)
 
     return session.run(replay)

@@ -3,8 +3,9 @@
 Start at `sandbox`, which runs the job's program in a child process (`sandboxed`) within an `allowance` of time and
 memory. `journal` stores the steps, and `disk` keeps them within the node's quota.
 
-For audits, start at `replay`, which decides whether one step is true. `verification` replays a whole job, and
-`accusations` brings a false step before the committee.
+For audits, start at `replay`, which decides whether one step is true. `accusations` brings a false step before
+the committee. `verification` reads a job's certified steps, and `stretches` replays them all, with the help of
+`replay_workers` or `ray_workers`.
 
 `local_training` trains a job in this process alone, without a chain.
 """

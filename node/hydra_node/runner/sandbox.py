@@ -134,6 +134,15 @@ class JobSandbox:
         train, _ = LazySamples(summary.samples, self._read_samples).split(spec)
         return _SandboxedModel(program, program.read_parameters(), worker.threads), train
 
+    def counted_bytes(self) -> int:
+        """Return the memory that is counted for training or replaying the open job, on both sides of a sandbox."""
+
+        def count(job: _Job, allowance: Allowance) -> int:
+            state_bytes = profiler.state_bytes(job.spec, profiler.TRAINER_VECTORS)
+            return state_bytes + allowance.summary.working_bytes + profiler.TRAINER_RUNTIME_BYTES
+
+        return self._retry(count)
+
     def read(self, call: partial[T], samples: int = 0) -> T:
         """Call a function in the child that reads the open job's files, or some of its `samples`."""
         return self._retry(lambda job, allowance: self._ask(call, _limits(job, allowance, samples)))

@@ -1,32 +1,36 @@
 """Replay a job's certified steps, trusting neither its trainers nor its committee. This needs no stake or wallet.
 
 The inputs are the job's program and data, and the records that the chain names. Every gradient is computed anew, so a
-run that arrives at the certified digest proves that the model is the one that the spec describes.
+run that arrives at the certified digest proves that the model is the one that the spec describes. `stretches`
+divides such a run into the tasks that are defined here.
 """
 
 import asyncio
 import contextlib
+import logging
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Self
+from typing import NamedTuple, Self
 
 import numpy as np
 
 from hydra_node.allreduce.tensor.vectors import raw
+from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.data.samples import SampleSource
 from hydra_node.compute.engine.evaluate import read_checkpoint
 from hydra_node.compute.engine.model import Model
-from hydra_node.compute.engine.state import InvalidStateError, TrainState
+from hydra_node.compute.engine.state import InvalidStateError, TrainState, max_state_bytes
 from hydra_node.compute.engine.workload import WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.head import Certification, Head, head_of
+from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import checkpoint_limit, load_spec, pin_inputs, swarm_id
 from hydra_node.protocol.jobs.registration import committee_peers, enrollment_of
 from hydra_node.protocol.jobs.segments import (
@@ -43,11 +47,21 @@ from hydra_node.runner.replay import Offense, replay, sampler_after
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.system import filesystem
 
-SAVE_SECONDS = 30.0
-SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
 POLL_SECONDS = 5.0  # for validators to say which states they have
 
 _SAVED_NAME = re.compile(r"steps-([0-9]{1,10})-([0-9]{1,10})")
+_log = logging.getLogger(__name__)
+
+
+class StateFile(NamedTuple):
+    """A file at `path` that should hold the state after `step` steps, which a replay from step `since` has reached.
+
+    For a kept checkpoint, `since` equals `step`: nothing that led to it has been replayed.
+    """
+
+    since: int
+    step: int
+    path: Path
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +78,48 @@ class FalseCertifiedStep:
 
     charge: Charge
     culprits: Mapping[str, Offense]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplayTask:
+    """Consecutive steps of one segment, with all that a machine without the chain needs to replay them.
+
+    Attributes:
+        spec: The job's training spec.
+        steps: The steps, whose signatures remain to be checked.
+        certificate: The committee's certificate of the segment.
+        swarm: The ID of the swarm that took the steps.
+        wallets: The wallet of each trainer's peer.
+        seconds: The time after which no further step begins.
+    """
+
+    spec: TrainingSpec
+    steps: Sequence[SignedStep]
+    certificate: Certificate
+    swarm: bytes
+    wallets: Mapping[str, str]
+    seconds: float
+
+    def run(self, model: Model, samples: SampleSource, state: TrainState) -> FalseCertifiedStep | None:
+        """Apply true steps to `state` until the time is up, or return the first false one. Blocking.
+
+        Raises:
+            InvalidStepError: The committee certified a step or a state that does not follow.
+        """
+        deadline = time.monotonic() + self.seconds
+        for step in self.steps:
+            _check(step, self.spec, self.swarm, self.wallets)
+            verdict = replay(model, samples, state, step)
+            if verdict.culprits:
+                culprits = {self.wallets[peer]: offense for peer, offense in verdict.culprits.items()}
+                return FalseCertifiedStep(Charge.of(step, verdict.culprits), culprits)
+            assert verdict.result is not None
+            state.apply(verdict.result, sampler_after(self.spec, state, step.record))
+            if time.monotonic() >= deadline:
+                break
+        if state.step == self.certificate.step and state.digest() != self.certificate.state:
+            raise InvalidStepError(f"the certified state after {state.step:,} steps does not follow from these steps")
+        return None
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +170,7 @@ class CertifiedJob:
                 continue
             for step in fetch_segment(self.ipfs, certification):
                 if first <= step.record.step < stop:
-                    self._check(step, certification)
+                    _check(step, self.spec, self.swarms[certification.launch], self.wallets)
                     yield step
 
     def state_digest(self, step: int) -> bytes:
@@ -124,12 +180,37 @@ class CertifiedJob:
                 return certification.certificate.state
         return next(self.steps(step, step + 1)).record.state_digest
 
-    def _check(self, step: SignedStep, certification: Certification) -> None:
-        spec = self.spec
-        check_signed(step, {self.swarms[certification.launch]}, self.wallets, spec.parameters)
-        # Nobody signs the weights of the sum, so a replay takes them as given.
-        if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
-            raise InvalidStepError(f"step {step.record.step} weighs its contributions wrongly")
+    def is_certified(self, state: TrainState) -> bool:
+        """Return whether a state has the certified digest, which does not make it true. Raises like `steps`."""
+        return state.digest() == self.state_digest(state.step)
+
+    def read_state(self, path: Path, step: int) -> TrainState | None:
+        """Return the certified state after `step` steps if a file holds it, or else warn and return None. Blocking."""
+        try:
+            size = min(path.stat().st_size, max_state_bytes(self.spec))
+            state = TrainState.from_bytes(self.model.program, np.fromfile(path, np.uint8, size).data)
+            if state.step != step or not self.is_certified(state):
+                raise InvalidStateError("it does not hold the certified state")
+        except (OSError, HydraError) as error:
+            # If the certified steps are at fault, the replay says so when it arrives there.
+            _log.warning("ignoring %s: %s", path, error.what if isinstance(error, HydraError) else error.strerror)
+            return None
+        return state
+
+    def latest_state(self, files: Sequence[StateFile]) -> VerifiedState | None:
+        """Return the latest certified state that one of the `files` holds. Blocking."""
+        for file in sorted(files, key=lambda file: (-file.step, file.since)):
+            state = self.read_state(file.path, file.step)
+            if state is not None:
+                return VerifiedState(file.since, state)
+        return None
+
+    def task(self, first: int, stop: int, seconds: float) -> ReplayTask:
+        """Return the task of replaying from step `first` to `stop` or the segment's end. Raises like `steps`."""
+        certification = next(each for each in self.head.certifications if first < each.certificate.step)
+        steps = [step for step in fetch_segment(self.ipfs, certification) if first <= step.record.step < stop]
+        swarm = self.swarms[certification.launch]
+        return ReplayTask(self.spec, steps, certification.certificate, swarm, dict(self.wallets), seconds)
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,92 +219,29 @@ class SavedProgress:
 
     folder: Path
 
-    def nearest(self, certified: CertifiedJob, first: int, stop: int, threads: int = 1) -> VerifiedState | None:
-        """Return the furthest progress that is of use for the steps from `first` to before `stop`. Blocking."""
-        usable = [(step, since) for since, step in self._spans() if since <= first and step <= stop]
-        for step, since in sorted(usable, reverse=True):
-            data = np.fromfile(self._path(since, step), np.uint8).data
-            with contextlib.suppress(InvalidStateError):
-                state = TrainState.from_bytes(certified.model.program, data, threads)
-                if state.digest() == certified.state_digest(step):
-                    return VerifiedState(since, state)
-        return None
+    def files(self) -> list[StateFile]:
+        """List the saved states. Blocking."""
+        names = (_SAVED_NAME.fullmatch(path.name) for path in self.folder.glob("steps-*"))
+        return [StateFile(int(name[1]), int(name[2]), self.folder / name[0]) for name in names if name]
 
     def save(self, progress: VerifiedState) -> None:
         """Save progress atomically, and delete what it supersedes. Blocking."""
         if progress.state.step == progress.since:
             return
         self.folder.mkdir(parents=True, exist_ok=True)
-        with atomic_write(self._path(progress.since, progress.state.step)) as file:
+        path = self.folder / f"steps-{progress.since}-{progress.state.step}"
+        with atomic_write(path) as file:
             file.writelines(progress.state.buffers())
-        for since, step in self._spans():
-            if since == progress.since and step < progress.state.step:
-                filesystem.discard(self._path(since, step))
-
-    def _path(self, since: int, step: int) -> Path:
-        return self.folder / f"steps-{since}-{step}"
-
-    def _spans(self) -> list[tuple[int, int]]:
-        names = (_SAVED_NAME.fullmatch(path.name) for path in self.folder.glob("steps-*"))
-        return [(int(name[1]), int(name[2])) for name in names if name]
+        for other in self.files():
+            if other.path != path and progress.since <= other.since and other.step <= progress.state.step:
+                filesystem.discard(other.path)
 
 
-async def verify(
-    certified: CertifiedJob,
-    progress: VerifiedState,
-    stop: int,
-    *,
-    saved: SavedProgress,
-    on_step: Callable[[int], None],
-) -> FalseCertifiedStep | None:
-    """Replay certified steps until `stop` of them are done, or one is false.
-
-    Args:
-        certified: The job.
-        progress: Where to begin. Its state advances in place, and ends before the false step if there is one.
-        stop: The step before which to stop; at most the head's step.
-        saved: Receives the progress regularly, and at the end.
-        on_step: Called with the number of steps that are done.
-
-    Returns:
-        The first false step, or None if the state has arrived at the certified digest.
-
-    Raises:
-        InvalidStepError: The committee certified a step or a state that does not follow. No trainer is to blame.
-        InvalidEvidenceError: A certificate names a file that does not hold its steps.
-        StorageError: No peer provides a segment.
-    """
-    state = progress.state
-    steps = certified.steps(state.step, stop)
-    checkpoints = {each.certificate.step: each.certificate.state for each in certified.head.certifications}
-    save_at = time.monotonic()  # at once, so that a full disk shows before hours are spent
-    false_step = None
-    while state.step < stop:
-        false_step = await asyncio.to_thread(_replay_next, certified, state, steps)
-        if false_step is not None:
-            break
-        if state.step in checkpoints and await asyncio.to_thread(state.digest) != checkpoints[state.step]:
-            raise InvalidStepError(f"the certified state after {state.step:,} steps does not follow from these steps")
-        started = time.monotonic()
-        if started >= save_at:
-            await asyncio.to_thread(saved.save, progress)
-            finished = time.monotonic()
-            save_at = finished + max(SAVE_SECONDS, SAVE_COST_RATIO * (finished - started))
-        on_step(state.step)
-    await asyncio.to_thread(saved.save, progress)
-    return false_step
-
-
-def _replay_next(certified: CertifiedJob, state: TrainState, steps: Iterator[SignedStep]) -> FalseCertifiedStep | None:
-    """Replay the next step, and apply it to `state` unless it is false."""
-    step = next(steps)
-    verdict = replay(certified.model, certified.samples, state, step)
-    if verdict.culprits:
-        culprits = {certified.wallets[peer]: offense for peer, offense in verdict.culprits.items()}
-        return FalseCertifiedStep(Charge.of(step, verdict.culprits), culprits)
-    assert verdict.result is not None
-    state.apply(verdict.result, sampler_after(certified.spec, state, step.record))
-    return None
+def _check(step: SignedStep, spec: TrainingSpec, swarm: bytes, wallets: Mapping[str, str]) -> None:
+    check_signed(step, {swarm}, wallets, spec.parameters)
+    # Nobody signs the weights of the sum, so a replay takes them as given.
+    if not step.record.is_clipped_correctly(spec.clip, spec.max_result_norm):
+        raise InvalidStepError(f"step {step.record.step} weighs its contributions wrongly")
 
 
 def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
@@ -238,7 +256,7 @@ def check_model(certified: CertifiedJob, cid: str, state: TrainState) -> None:
 
 
 async def download_nearest(
-    host: Host, client: ChainClient, certified: CertifiedJob, steps: range, folder: Path, *, threads: int = 1
+    host: Host, client: ChainClient, certified: CertifiedJob, steps: range, folder: Path
 ) -> TrainState | None:
     """Return the latest state among `steps` that a validator still serves, checked against its certified digest.
 
@@ -248,7 +266,6 @@ async def download_nearest(
         certified: The job.
         steps: The numbers of completed steps that are of use, from 1 on.
         folder: An existing folder with room for two states.
-        threads: The CPU threads that the state's optimizer uses.
     """
     program = certified.model.program
     sources = PeerJournals(host, protocol_of(swarm_id(client, certified.job_id, 0)), certified.spec)
@@ -261,7 +278,7 @@ async def download_nearest(
         journal = Journal(scratch / "journal")
         for step in sorted(offered, reverse=True):
             digest = await asyncio.to_thread(certified.state_digest, step)
-            state = await sources.download_state(program, step, digest, journal, threads)
+            state = await sources.download_state(program, step, digest, journal)
             if state is not None:
                 return state
     return None

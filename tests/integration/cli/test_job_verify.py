@@ -16,7 +16,7 @@ from hydra_node.compute.engine.state import TrainState
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.pace import MAX_SEGMENT_STEPS
 from hydra_node.protocol.jobs.segments import InvalidEvidenceError, InvalidStepError
-from hydra_node.runner import verification
+from hydra_node.runner import stretches, verification
 from hydra_node.runner.sandbox import JobSandbox
 from hydra_node.runner.verification import CertifiedJob, SavedProgress, VerifiedState
 
@@ -92,7 +92,7 @@ async def check_that_a_lying_committee_is_noticed(cluster: Cluster, sandbox: Job
     lying = replace(certified, head=replace(certified.head, certifications=(forged, *later)))
     progress, saved = VerifiedState(0, TrainState.initial(program)), SavedProgress(cluster.folder / "saved")
     with pytest.raises(InvalidStepError, match="does not follow"):
-        await verification.verify(lying, progress, STEPS, saved=saved, on_step=lambda _: None)
+        await stretches.StretchReplay(lying, stretches.plan(lying, progress, STEPS, []), saved).run()
 
 
 async def test_a_certified_false_step_is_found_and_accused(tmp_path: Path) -> None:

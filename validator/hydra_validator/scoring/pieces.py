@@ -3,15 +3,14 @@
 import os
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import chdir, contextmanager
+from contextlib import contextmanager
 from contextvars import ContextVar
-from pathlib import Path
 from typing import TypeVar
 
 from joblib import Parallel, delayed, parallel_config
 
 from hydra_node.datasets.items import Item
-from hydra_node.errors import HydraError
+from hydra_node.system import ray_cluster
 
 PIECE = 1024  # items
 Result = TypeVar("Result")
@@ -36,7 +35,10 @@ def using(cluster: str = "") -> Iterator[None]:
     "auto" is the cluster that this machine is part of. Raises HydraError.
     """
     if cluster:
-        connect(cluster)
+        ray_cluster.connect(cluster)
+        from ray.util.joblib import register_ray
+
+        register_ray()
         with parallel_config(backend="ray"):
             yield
         return
@@ -47,24 +49,3 @@ def using(cluster: str = "") -> Iterator[None]:
             yield
         finally:
             _threads.reset(token)
-
-
-def connect(cluster: str) -> None:
-    """Connect this process to the Ray cluster at an address, unless it is connected. Raises HydraError.
-
-    Call this before starting threads that use relative paths, because it briefly changes the current directory.
-    """
-    try:
-        import ray
-        from ray.util.joblib import register_ray
-
-        if not ray.is_initialized():
-            # Ray's workers import first from the directory in which the client connected, which may be anyone's.
-            with chdir(Path(__file__).parents[2]):
-                ray.init(cluster, log_to_driver=False)
-    except (ImportError, ConnectionError, ValueError) as error:
-        raise HydraError(
-            f"there is no Ray cluster at {cluster!r} ({error})",
-            remedy='run `pip install ".[cluster]"` in the Hydra checkout and `ray start --head`, or omit --ray',
-        ) from error
-    register_ray()

@@ -187,19 +187,22 @@ def verify(
     number: NumberArgument,
     steps: Annotated[str, typer.Option(metavar="A:B", help="Only steps A to B - 1, counted from 0.")] = "",
     accuse: Annotated[bool, typer.Option("--accuse", help="Accuse a false step on chain, for a bond.")] = False,
-    threads: Annotated[int, typer.Option(min=1, max=1024, help="CPU threads that compute.")] = 1,
+    threads: Annotated[
+        int | None, typer.Option(min=1, max=1024, help="CPU threads that compute. Default: all.")
+    ] = None,
+    ray: Annotated[str, typer.Option(help='Address of a trusted Ray cluster to replay on, such as "auto".')] = "",
     *,
     client: Client,
 ) -> None:
     """Replay a job's certified steps, and check that they lead to its model.
 
     Needs no wallet or stake, except with --accuse. Stops at the first false step, and then exits with status 1.
-    Repeating the command resumes it.
+    Runs in parallel between the checkpoints that this machine has kept. Repeating the command resumes it.
 
     Example: hydra-node job verify 2
     """
     first, stop = _parse_range(steps)
-    if not client.job(number).verify(first, stop, accuse=accuse, threads=threads):
+    if not client.job(number).verify(first, stop, accuse=accuse, threads=threads, ray=ray):
         raise typer.Exit(1)
 
 

@@ -1,0 +1,181 @@
+"""Replay workers on a Ray cluster. Importing this module needs Ray.
+
+A worker needs no shared folder, chain or peer. It reads the job's program and data from Ray's object store, and gets a
+state with each task. The program runs in a sandbox there too.
+"""
+
+import asyncio
+import contextlib
+import logging
+import textwrap
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from typing import Any, BinaryIO, Self
+
+import numpy as np
+import ray
+from numpy.typing import NDArray
+from ray.exceptions import RayActorError, RayError
+
+from hydra_node.compute.engine.state import TrainState, max_state_bytes
+from hydra_node.compute.spec import TrainingSpec
+from hydra_node.errors import HydraError
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.ipld.links import decode_links
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.runner.replay_workers import Advance, ReplayWorker, count_fitting
+from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.runner.verification import CertifiedJob, ReplayTask
+
+BUNDLE_BYTES = 16 << 20
+PING_SECONDS = 10.0
+SILENCE_SECONDS = 120.0  # after which a worker counts as lost, also if a busy cluster has not started it
+CLOSE_SECONDS = 2.0
+_STATE_COPIES = 3  # in the verifier's memory for each worker: the current state, and one in transit each way
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SharedInputs:
+    """A job's program and dataset in Ray's object store, which spills to disk what does not fit in memory.
+
+    Attributes:
+        bundles: References to arrays of concatenated blocks. A node downloads a bundle when it first reads from it.
+        places: The index of each block's bundle and the block's position in it, by binary CID.
+    """
+
+    bundles: list[Any]
+    places: dict[bytes, tuple[int, slice]]
+
+    @classmethod
+    def upload(cls, ipfs: IpfsClient, spec: TrainingSpec) -> Self:
+        """Copy a job's inputs from the block store. `pin_inputs` must have bounded their size. Blocking."""
+        bundles: list[Any] = []
+        places = {}
+        bundle = bytearray()
+        for cid, block in _blocks_under(ipfs, {Cid.parse(spec.program), Cid.parse(spec.dataset)}):
+            if len(bundle) >= BUNDLE_BYTES:
+                bundles.append(ray.put(np.frombuffer(bundle, np.uint8)))
+                bundle = bytearray()
+            places[bytes(cid)] = (len(bundles), slice(len(bundle), len(bundle) + len(block)))
+            bundle += block
+        bundles.append(ray.put(np.frombuffer(bundle, np.uint8)))
+        return cls(bundles, places)
+
+
+def capacity(spec: TrainingSpec, worker_bytes: int) -> int:
+    """Return how many workers of one CPU and `worker_bytes` can run. Blocking; raises HydraError if none can."""
+    nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
+    workers = sum(int(min(node.get("CPU", 0), node.get("memory", 0) // worker_bytes)) for node in nodes)
+    if not workers:
+        raise HydraError(
+            "no node of the Ray cluster can replay this job",
+            expected=f"a node with a CPU and {worker_bytes / 1e9:.1f} GB of memory",
+            remedy="add one, or omit --ray",
+        )
+    served = count_fitting(_STATE_COPIES * max_state_bytes(spec))
+    return min(workers, max(1, served))
+
+
+@contextlib.asynccontextmanager
+async def ray_worker(certified: CertifiedJob, inputs: SharedInputs, worker_bytes: int) -> AsyncIterator[Advance]:
+    """Run a worker on the cluster, reserving one CPU and `worker_bytes` of memory. See `StartWorker`."""
+    # The second thread answers pings while the first replays.
+    actor: Any = ray.remote(ReplayActor).options(num_cpus=1, memory=worker_bytes, max_concurrency=2).remote()
+
+    async def advance(state: TrainState, task: ReplayTask) -> TrainState:
+        call = await asyncio.to_thread(lambda: actor.advance.remote(_as_array(state), task))
+        reached = await _result(actor, call)
+        return await asyncio.to_thread(TrainState.from_bytes, certified.model.program, reached.data)
+
+    try:
+        await _result(actor, actor.open.remote(inputs, certified.spec))
+        yield advance
+    finally:
+        try:
+            await asyncio.wait_for(actor.close.remote(), CLOSE_SECONDS)
+        except (RayError, TimeoutError):
+            _log.debug("a Ray worker did not close its sandbox; the node's next sandbox deletes its files")
+        finally:
+            ray.kill(actor)
+
+
+class ReplayActor:
+    """The side of `ray_worker` that runs on the cluster."""
+
+    _worker: ReplayWorker
+
+    def __init__(self) -> None:
+        self._sandbox = JobSandbox()
+
+    def open(self, inputs: SharedInputs, spec: TrainingSpec) -> None:
+        """Load the job. Call this first."""
+        self._worker = ReplayWorker.open(self._sandbox, _SharedInputsClient(inputs), spec)
+
+    def advance(self, state: NDArray[np.uint8], task: ReplayTask) -> NDArray[np.uint8]:
+        """Like `ReplayWorker.advance`, with serialized states."""
+        before = TrainState.from_bytes(self._worker.model.program, state.data)
+        return _as_array(self._worker.advance(before, task))
+
+    def ping(self) -> None:
+        """Return at once, to show that this process runs."""
+
+    def close(self) -> None:
+        """End the sandbox, and delete its temporary files."""
+        self._sandbox.close()
+
+
+class _SharedInputsClient(IpfsClient):
+    def __init__(self, inputs: SharedInputs) -> None:
+        super().__init__("Ray's object store")
+        self._inputs = inputs
+
+    def block(self, cid: Cid, *, timeout: float | None = None) -> bytes:
+        index, position = self._inputs.places[bytes(cid)]
+        bundle: Any = ray.get(self._inputs.bundles[index])
+        block = bytes(bundle[position])
+        cid.verify(block)
+        return block
+
+    def _stream(self, cid: Cid, file: BinaryIO, max_bytes: int, timer: object) -> bool:
+        return False  # so files are read block by block
+
+
+async def _result(actor: Any, call: Any) -> Any:
+    """Return the result of a call to an actor, or raise HydraError.
+
+    A step may take any time, so the call has no timeout. Ray reports a dead actor, and pings find a frozen one.
+    """
+    result = asyncio.ensure_future(call)
+    try:
+        while True:
+            await asyncio.wait([result], timeout=PING_SECONDS)
+            if result.done():
+                return result.result()
+            await asyncio.wait_for(actor.ping.remote(), SILENCE_SECONDS)
+    except RayError as error:
+        cause = str(error).strip().rpartition("\n")[2]  # a traceback precedes it
+        if isinstance(error, RayActorError):
+            raise HydraError(f"its process died ({textwrap.shorten(cause, 160)})") from error
+        raise HydraError(f"Ray reports: {cause}") from error
+    except TimeoutError as error:
+        raise HydraError(f"it has not answered for {SILENCE_SECONDS:.0f} s") from error
+    finally:
+        result.cancel()
+
+
+def _as_array(state: TrainState) -> NDArray[np.uint8]:
+    return np.frombuffer(state.to_bytes(), np.uint8)
+
+
+def _blocks_under(ipfs: IpfsClient, roots: set[Cid]) -> Iterator[tuple[Cid, bytes]]:
+    seen = set(roots)
+    waiting = list(roots)
+    while waiting:
+        cid = waiting.pop()
+        block = ipfs.block(cid)
+        yield cid, block
+        links = set(decode_links(cid, block)) - seen
+        seen |= links
+        waiting += links

@@ -1,0 +1,260 @@
+"""Verify a job by replaying the stretches between its checkpoints, in parallel if there are workers.
+
+A checkpoint with the certified digest is not yet true, since it may follow a false step. So a stretch counts only once
+the stretch before it has arrived at its first state. The two are then joined, and the verdict is always that of the
+first stretch: the same as in a replay from the first step to the last.
+
+Workers never give a verdict. Whenever one does not deliver a later state with the certified digest, the verifier
+repeats the task in its own sandbox. See decision 0169.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from hydra_node.compute.engine.state import TrainState, max_state_bytes
+from hydra_node.errors import HydraError
+from hydra_node.p2p.tasks import in_background
+from hydra_node.runner.replay import sampler_after
+from hydra_node.runner.replay_workers import Advance, StartWorker
+from hydra_node.runner.verification import (
+    CertifiedJob,
+    FalseCertifiedStep,
+    ReplayTask,
+    SavedProgress,
+    StateFile,
+    VerifiedState,
+)
+
+TASK_SECONDS = 5.0
+STATE_BYTES_PER_SECOND = 5e6  # a task lasts longer if its state is large, because the state is copied for each task
+SAVE_SECONDS = 30.0
+SAVE_COST_RATIO = 10  # the lowest ratio of the time spent replaying to the time spent saving
+MAX_STARTS = 3  # of a worker that keeps failing
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass(eq=False, slots=True)
+class Stretch:
+    """Consecutive steps, of which those from `since` to before `step` are replayed, and those before `stop` remain.
+
+    Attributes:
+        file: Holds the state after `step` steps. None once it has been read.
+        state: The state from which the replay continues. Without it or a file, the stretch waits for the one before.
+        is_taken: Whether it is being replayed.
+        has_ended: Whether the replay has arrived at `stop`, or at a failure.
+        failure: The false step or the error that the verifier's own sandbox found.
+        save_at: The monotonic time at which to save the state next, or 0 if it has not been saved.
+    """
+
+    since: int
+    step: int
+    stop: int
+    file: Path | None = None
+    state: TrainState | None = None
+    is_taken: bool = False
+    has_ended: bool = False
+    failure: FalseCertifiedStep | HydraError | None = None
+    save_at: float = 0.0
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether a worker can take it."""
+        has_start = self.file is not None or self.state is not None
+        return has_start and not self.is_taken and not self.has_ended
+
+
+class _WorkerFailedError(HydraError):
+    """A worker did not complete a task."""
+
+
+def plan(certified: CertifiedJob, start: VerifiedState, stop: int, files: Sequence[StateFile]) -> list[Stretch]:
+    """Divide the steps from `start` to before `stop` at those `files` that hold a certified state. Blocking."""
+    stretches = [Stretch(start.since, start.state.step, stop, state=start.state)]
+    for file in sorted(files, key=lambda file: (file.since, -file.step)):
+        last = stretches[-1]
+        is_of_use = last.step < file.step <= stop and file.since < stop
+        if not is_of_use or certified.read_state(file.path, file.step) is None:
+            continue
+        if file.since <= last.step:  # an earlier run has replayed the steps in between
+            last.step = file.step
+            last.file = file.path
+        else:
+            last.stop = file.since
+            stretches.append(Stretch(file.since, file.step, stop, file.path))
+    return stretches
+
+
+def steps_left(stretches: Sequence[Stretch]) -> int:
+    """Return the number of steps that remain to be replayed."""
+    return sum(stretch.stop - stretch.step for stretch in stretches)
+
+
+@dataclass
+class StretchReplay:
+    """One replay of a job's stretches.
+
+    Attributes:
+        certified: The job, opened in the verifier's own sandbox.
+        stretches: The result of `plan`. Stretches leave this list when they are joined, or follow a failure.
+        saved: Receives the progress of each stretch regularly, and at its end.
+        on_progress: Called with the number of steps that have just been replayed.
+    """
+
+    certified: CertifiedJob
+    stretches: list[Stretch]
+    saved: SavedProgress
+    on_progress: Callable[[int], None] = lambda _: None
+    _changed: asyncio.Condition = field(default_factory=asyncio.Condition)
+    _own_sandbox: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def run(
+        self, workers: Sequence[StartWorker] = (), *, takes_part: bool = True
+    ) -> tuple[VerifiedState, FalseCertifiedStep | None]:
+        """Replay until all steps are true, or the first false one is known.
+
+        Args:
+            workers: Each starts one worker.
+            takes_part: Whether the verifier's own sandbox takes stretches too. It always does once no worker is left.
+
+        Returns:
+            The last true state, and the false step that follows it, if there is one.
+
+        Raises:
+            InvalidStepError: The committee certified a step or a state that does not follow. No trainer is to blame.
+            InvalidEvidenceError: A certificate names a file that does not hold its steps.
+            StorageError: No peer provides a segment.
+        """
+        async with (
+            in_background(*map(self._supervise, workers)) as supervisors,
+            in_background(self._replay_after([] if takes_part else supervisors)),
+        ):
+            async with self._changed:
+                await self._changed.wait_for(lambda: self.stretches[0].has_ended)
+            # A thread cannot be canceled, and must not go on using the caller's model.
+            await self._own_sandbox.acquire()
+
+        [whole] = self.stretches
+        if isinstance(whole.failure, HydraError):
+            raise whole.failure
+        assert whole.state is not None
+        await self._save(whole, whole.state)
+        return VerifiedState(whole.since, whole.state), whole.failure
+
+    async def _supervise(self, start_worker: StartWorker) -> None:
+        """Keep one worker busy, and replace it if it fails. Returns on giving up."""
+        for _ in range(MAX_STARTS):
+            try:
+                async with start_worker() as worker:
+                    await self._take_stretches(worker)
+            except _WorkerFailedError as error:
+                _log.warning("a worker failed, so its task was repeated here: %s", error)
+            except HydraError as error:
+                _log.warning("a worker could not start: %s", error)
+                return
+
+    async def _replay_after(self, supervisors: Sequence[asyncio.Task[None]]) -> None:
+        if supervisors:
+            await asyncio.wait(supervisors)
+            _log.warning("no worker is left, so this machine replays the remaining steps")
+        await self._take_stretches(None)
+
+    async def _take_stretches(self, worker: Advance | None) -> None:
+        """Replay the earliest free stretch on a worker, or else in the verifier's own sandbox, until canceled."""
+        while True:
+            async with self._changed:
+                await self._changed.wait_for(lambda: any(each.is_ready for each in self.stretches))
+                stretch = next(each for each in self.stretches if each.is_ready)
+                stretch.is_taken = True
+            try:
+                await self._replay(stretch, worker)
+            except _WorkerFailedError:
+                raise
+            except HydraError as error:  # it must not hide a false step in an earlier stretch
+                stretch.failure = error
+                self._end(stretch)
+            finally:
+                stretch.is_taken = False
+                async with self._changed:
+                    self._changed.notify_all()
+
+    async def _replay(self, stretch: Stretch, worker: Advance | None) -> None:
+        if stretch.file is not None:
+            loaded = await asyncio.to_thread(self.certified.read_state, stretch.file, stretch.step)
+            stretch.file = None
+            stretch.state = loaded or stretch.state
+        if stretch.state is None:  # the file has been deleted since the plan was made
+            return
+
+        while stretch.state.step < stretch.stop and stretch.failure is None:
+            if stretch not in self.stretches:
+                return
+            await self._run_task(stretch, stretch.state, worker)
+        if stretch.failure is None and stretch in self.stretches[:-1]:
+            await asyncio.to_thread(self._check_next_step_follows, stretch.state)
+        await self._save(stretch, stretch.state)
+        self._end(stretch)
+
+    async def _run_task(self, stretch: Stretch, state: TrainState, worker: Advance | None) -> None:
+        """Advance a stretch from its `state` for some seconds. Raises _WorkerFailedError only after doing so."""
+        seconds = max(TASK_SECONDS, max_state_bytes(self.certified.spec) / STATE_BYTES_PER_SECOND)
+        if not stretch.save_at:  # save after one step, so that a full disk shows before hours are spent
+            seconds = 0.0
+        task = await asyncio.to_thread(self.certified.task, state.step, stretch.stop, seconds)
+
+        worker_error = None
+        if worker is not None:
+            try:
+                state = stretch.state = await self._delegate(worker, state, task)
+            except HydraError as error:
+                worker_error = error
+        if worker is None or worker_error is not None:
+            async with self._own_sandbox:
+                if stretch not in self.stretches:
+                    return
+                stretch.failure = await asyncio.to_thread(task.run, self.certified.model, self.certified.samples, state)
+
+        if time.monotonic() >= stretch.save_at:
+            await self._save(stretch, state)
+        self.on_progress(state.step - stretch.step)
+        stretch.step = state.step
+        if worker_error is not None and stretch.failure is None:
+            raise _WorkerFailedError(worker_error.what) from worker_error
+
+    async def _delegate(self, worker: Advance, state: TrainState, task: ReplayTask) -> TrainState:
+        """Return the later, certified state that a worker reaches. Raises HydraError if it reaches none."""
+        reached = await worker(state, task)
+        if not 0 < reached.step - state.step <= len(task.steps):
+            raise HydraError(f"it did not reproduce step {state.step:,}")
+        if not await asyncio.to_thread(self.certified.is_certified, reached):
+            raise HydraError(f"its state after {reached.step:,} steps is not the certified one")
+        return reached
+
+    def _check_next_step_follows(self, state: TrainState) -> None:
+        """Raise InvalidStepError unless the next stretch begins at `state`. Trainers could have swapped the state."""
+        following = next(self.certified.steps(state.step, state.step + 1))
+        sampler_after(self.certified.spec, state, following.record)
+
+    def _end(self, stretch: Stretch) -> None:
+        """Join a true stretch to the next one, or drop all that follow a failed one."""
+        if stretch not in self.stretches:
+            return
+        stretch.has_ended = True
+        index = self.stretches.index(stretch)
+        if stretch.failure is not None:
+            del self.stretches[index + 1 :]
+        elif stretch is not self.stretches[-1]:
+            following = self.stretches[index + 1]
+            following.since = stretch.since
+            following.state = following.state or stretch.state  # in case its file is gone
+            del self.stretches[index]
+
+    async def _save(self, stretch: Stretch, state: TrainState) -> None:
+        started = time.monotonic()
+        await asyncio.to_thread(self.saved.save, VerifiedState(stretch.since, state))
+        finished = time.monotonic()
+        stretch.save_at = finished + max(SAVE_SECONDS, SAVE_COST_RATIO * (finished - started))

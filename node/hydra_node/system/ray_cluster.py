@@ -1,0 +1,51 @@
+"""The connection to a Ray cluster, for `job verify --ray` and a validator's `--ray`.
+
+Ray exchanges pickled objects, so a cluster and its client can run any code on each other.
+"""
+
+import logging
+import signal
+from contextlib import chdir
+from dataclasses import dataclass
+from pathlib import Path
+
+from hydra_node.errors import HydraError
+
+
+@dataclass(frozen=True, slots=True)
+class RayConnection:
+    """This process's connection to Ray. It `is_borrowed` if it existed before `connect`, as it may in a notebook."""
+
+    is_borrowed: bool
+
+    def close(self) -> None:
+        """Disconnect, unless the connection is borrowed. Blocking. The end of the process also disconnects."""
+        import ray
+
+        if not self.is_borrowed:
+            ray.shutdown()
+
+
+def connect(address: str) -> RayConnection:
+    """Connect this process to the Ray cluster at an address, unless it is connected. Raises HydraError.
+
+    "auto" is the cluster that this machine is part of. Call this before starting threads that use relative paths,
+    because it briefly changes the current directory.
+    """
+    on_terminate = signal.getsignal(signal.SIGTERM)
+    try:
+        import ray
+
+        if ray.is_initialized():
+            return RayConnection(is_borrowed=True)
+        # Ray's workers import first from the directory in which the client connected, which may be anyone's.
+        with chdir(Path(__file__).parents[2]):
+            ray.init(address, log_to_driver=False, logging_level=logging.WARNING)
+    except (ImportError, ConnectionError, ValueError, RuntimeError) as error:
+        raise HydraError(
+            f"cannot connect to a Ray cluster at {address!r} ({error})",
+            remedy='run `pip install ".[cluster]"` in the Hydra checkout and `ray start --head`, or omit --ray',
+        ) from error
+    if on_terminate is not None and signal.getsignal(signal.SIGTERM) != on_terminate:
+        signal.signal(signal.SIGTERM, on_terminate)  # Ray's handler would exit without the command's cleanup
+    return RayConnection(is_borrowed=False)

@@ -1,0 +1,85 @@
+"""A certified job without a chain, in which a test decides what is false. It comes with kept checkpoints."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Self
+
+import numpy as np
+
+from hydra_node.allreduce.core import record
+from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.compute.engine.program import Program
+from hydra_node.compute.engine.state import TrainState
+from hydra_node.compute.inputs import open_samples
+from hydra_node.datasets import sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.protocol.jobs.segments import encode_segment
+from hydra_node.runner import stretches
+from hydra_node.runner.checkpoints import KeptCheckpoints
+from hydra_node.runner.replay_workers import StartWorker
+from hydra_node.runner.verification import CertifiedJob, SavedProgress, StateFile, VerifiedState
+from tests.support.training.programs import mlp_program, publish
+from tests.support.validator.scripted_swarm import SWARM, Swarm, identities, negated, wallet_of
+
+STEPS = 24
+SEGMENT_STEPS = 8
+KEPT_STEPS = (5, 8, 13, 19, STEPS)
+
+
+def published_program(ipfs: IpfsClient, **fields: Any) -> Program:
+    columns = [Column("X", "array", shape=(6,), dtype="float32"), Column("y", "category", "label", names=("a", "b"))]
+    features = np.random.default_rng(0).random((200, 6), np.float32)
+    dataset = sharded.write(ipfs, columns, ({"X": x, "y": int(x[0] > 0.5)} for x in features), license_name="MIT")
+    return publish(ipfs, mlp_program((6,), (5,), 2, dataset=str(dataset), global_batch=8, steps=STEPS, **fields))
+
+
+@dataclass(frozen=True)
+class ScriptedJob:
+    certified: CertifiedJob
+    kept: KeptCheckpoints
+    saved: SavedProgress
+
+    @classmethod
+    def train(
+        cls, ipfs: IpfsClient, program: Program, folder: Path, false: Collection[int] = (), swapped: int | None = None
+    ) -> Self:
+        """Train with a false gradient in each `false` step, and replace the state before the step `swapped`."""
+        samples, _ = open_samples(ipfs, program).split(program.spec)
+        swarm = Swarm(program, samples, identities(2))
+        kept = KeptCheckpoints(folder / "kept")
+        certifications = []
+        for first in range(0, STEPS, SEGMENT_STEPS):
+            steps = []
+            for step in range(first, first + SEGMENT_STEPS):
+                steps.append(swarm.step({swarm.peers[0]: negated} if step in false else {}).signed)
+                if swarm.state.step == swapped:
+                    swarm.state.parameters[:] *= 2
+                if swarm.state.step in KEPT_STEPS:
+                    kept.add(swarm.state)
+            cid = str(ipfs.add(encode_segment(steps)))
+            certificate = Certificate(swarm.state.step, record.digest(steps[-1].record), swarm.state.digest(), cid)
+            certifications.append(Certification(1, first, certificate, 1))
+        head = Head(certifications=tuple(certifications))
+        wallets = {peer: wallet_of(peer) for peer in swarm.peers}
+        certified = CertifiedJob(1, program.spec, swarm.model, samples, head, wallets, {1: SWARM}, ipfs)
+        return cls(certified, kept, SavedProgress(folder / "saved"))
+
+    def checkpoints(self) -> list[StateFile]:
+        return [StateFile(step, step, self.kept.path(step)) for step in self.kept.steps()]
+
+    def plan(self) -> stretches.StretchReplay:
+        start = VerifiedState(0, TrainState.initial(self.certified.model.program))
+        planned = stretches.plan(self.certified, start, STEPS, [*self.checkpoints(), *self.saved.files()])
+        return stretches.StretchReplay(self.certified, planned, self.saved)
+
+
+async def first_false_step(replay: stretches.StretchReplay, workers: Sequence[StartWorker] = ()) -> int | None:
+    """Run a replay on workers, check the state that it returns, and return the number of the false step, if any."""
+    progress, false_step = await replay.run(workers, takes_part=False)
+    number = None if false_step is None else false_step.charge.step.record.step
+    assert (progress.since, progress.state.step) == (0, STEPS if number is None else number)
+    assert replay.certified.is_certified(progress.state)
+    return number
