@@ -161,7 +161,7 @@ def draft(
     description = network.value
     if start:
         module, recipe = _continue_from(start, module, data, note)
-        description += ", continued"  # the folder's path is private, and may be temporary
+        description += ", continued"
     return Draft(
         module=module,
         loss=table_loss if is_table else network_loss,

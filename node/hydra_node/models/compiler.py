@@ -46,6 +46,8 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
         network = start.recipe.network if start else SmallModel(model)
         options.reject_changed(f"--model {network}", "source_language", "target_language")
         drafted = builtin.draft(ipfs, network, data, options, note, start=start)
+        if start:  # named like a pretrained model's folder, without its path
+            drafted = replace(drafted, provenance={**drafted.provenance, "model": Path(model).resolve().name})
         return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 

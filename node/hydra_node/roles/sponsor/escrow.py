@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AbstractContextManager
 
+from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
@@ -71,12 +72,11 @@ def cancel(session: Session, number: int) -> None:
         refund = collect_refund(client, number)
         session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
     else:
-        session.report(describe_notice(client, number, "canceled"))
+        session.report(describe_notice(job, number, "canceled"))
 
 
-def describe_notice(client: ChainClient, number: int, what_happened: str) -> Deadline:
-    """Return the event that says until when a canceled job or campaign pays, and when it refunds. Blocking."""
-    job = client.escrow.job(number)
+def describe_notice(job: Job, number: int, what_happened: str) -> Deadline:
+    """Return the event that says until when a canceled job or campaign pays, and when it refunds."""
     earliest = format_timestamp(job.work_end + job.appeal_seconds)
     text = (
         f"{what_happened}; work shown by {format_timestamp(job.work_end)} is paid, and then the rest is refunded: "

@@ -14,8 +14,7 @@ from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.runner import local_training
-from tests.support.commands import PASSWORD, Command, client_of, started
-from tests.support.validator.validators import eventually
+from tests.support.commands import PASSWORD, Command, client_of, started, until
 
 
 def write_noisy(path: Path, classes: int = 2, noise: float = 1.0) -> Path:
@@ -98,14 +97,15 @@ def test_a_background_node_draws_the_curve_and_a_new_run_continues_from_it(home:
         assert hydra("devnet", "fund", name).returncode == 0
     stake(client_of(home, "vera"), Role.VALIDATOR, 600 * 10**18)
     sponsor = Client(Config(home=home, wallet="me"), password=PASSWORD)
-    training = TrainingOptions(steps=5000, validation_split=0.5, min_trainers=1)
+    training = TrainingOptions(steps=2000, validation_split=0.5, min_trainers=1)
     request = JobRequest(model="mlp", data=write_noisy(tmp_path / "two.npz", noise=0.1), training=training, reward=50)
     with started(home, "run", "--wallet", "vera", module="hydra_validator"):
         job = sponsor.create_job(request)
         with pytest.raises(HydraError, match="no certified model yet"):
             job.export(tmp_path / "none")
-        with started(home, "stake-and-train", "--wallet", "tom", "--stake", "300"):
-            asyncio.run(eventually(lambda: len(job.curve().points) > 1, "a checkpoint", 400))
+        with started(home, "stake-and-train", "--wallet", "tom", "--stake", "300") as trainer:
+            while len(job.curve().points) < 2:
+                until(trainer.stdout, "step")
         assert sponsor.create_job(replace(request, early_stopping=True)) == job
 
     point = job.curve().points[1]

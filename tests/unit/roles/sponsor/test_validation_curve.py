@@ -2,6 +2,7 @@
 
 import asyncio
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
@@ -9,7 +10,9 @@ from hydra_node.chain.bindings.structs import Certificate
 from hydra_node.compute.engine.state import InvalidStateError, TrainState
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.jobs.head import Certification, Head
+from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.trained_model import choose_step
+from hydra_node.roles.sponsor.jobs.validation import fetching
 from hydra_node.roles.sponsor.jobs.validation.curve import (
     Criterion,
     CurvePoint,
@@ -117,3 +120,37 @@ async def test_two_followers_take_turns(tmp_path: Path):
 
     await asyncio.gather(work(), work())
     assert order == ["in", "out", "in", "out"]
+
+
+def test_neighboring_steps_do_not_count_as_two_checkpoints():
+    assert [fetching.next_due(latest, 100) for latest in (0, 100, 116, 199)] == [100, 200, 200, 300]
+
+
+async def test_a_validator_that_stalls_an_old_state_cannot_freeze_the_curve(tmp_path: Path, monkeypatch):
+    state = TrainState.initial(digits_program())
+    state.step = 300
+
+    async def download(_head, step, _is_wanted):
+        if step != state.step:
+            await asyncio.Event().wait()
+        return state
+
+    fetcher = fetching.CheckpointFetcher(
+        MagicMock(), MagicMock(), 1, digits_spec(steps=1000), KeptCheckpoints(tmp_path)
+    )
+    monkeypatch.setattr(fetcher, "_download", download)
+    monkeypatch.setattr(fetcher, "_ask_for_saved_steps", AsyncMock(return_value={100, 101, 102}))
+    monkeypatch.setattr(fetcher, "_transfer_seconds", lambda: 0.01)
+    head = Head(certifications=(Certification(1, 0, Certificate(300, b"", b"", ""), 1),))
+    for _ in range(2):
+        await fetcher.fetch_next(head, 100, is_over=False)
+    assert fetcher.kept.steps() == [300]
+
+
+async def test_a_failed_early_export_is_repeated_at_the_end(monkeypatch):
+    delivery = ModelDelivery(MagicMock())
+    monkeypatch.setattr(delivery, "_deliver", attempts := AsyncMock(side_effect=[OSError("no room"), None]))
+    seen = []
+    await delivery.deliver_early(MagicMock(), 1, seen.append)
+    await delivery.conclude(MagicMock(), 1, seen.append)
+    assert attempts.await_count == 2 and "no room" in seen[0].message

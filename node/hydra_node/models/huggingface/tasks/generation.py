@@ -220,7 +220,9 @@ class SequenceToSequence(TextPreprocessor):
             labels.append(end)  # or the model would never stop
         if len(labels) > self._max_length:
             self.changes[f"with a target {self._truncated}"] += 1
-            labels = labels[: self._max_length]
+            # mBART's targets end with their language, from which its decoder starts.
+            language = labels[-1:] if labels[-2] == end != labels[-1] else []
+            labels = labels[: self._max_length - len(language)] + language
         if self.processor.unk_token_id in labels[:-1]:
             self.changes["with characters in the target that this model's vocabulary lacks"] += 1
         self.targets += len(labels)

@@ -64,17 +64,20 @@ class ReadabilityCheck:
         models = f"--model {MULTILINGUAL_DECODER}, which reads every script"
         if any(column.role == "label" for column in self.columns):
             models = f"--model {MULTILINGUAL_ENCODER} or the larger {models}"
-        raise InvalidRequestError(finding, remedy=f"choose a multilingual model, such as {models}")
+        raise InvalidRequestError(
+            finding, remedy=f"remove those rows, or choose a multilingual model, such as {models}"
+        )
 
     def _texts(self, row: Row) -> Iterator[tuple[Column, str]]:
+        """Leave out system prompts, with which a contributor could make good rows count as unreadable."""
         for column in self.columns:
             cell = row[column.name]
-            if column.kind == "text":
+            if column.kind == "text" and column.role != "system":
                 yield column, cell or ""
             elif column.kind == "words":
                 yield column, " ".join(cell or ())
             elif column.kind == "messages":
-                yield from ((column, message["content"]) for message in cell or ())
+                yield from ((column, message["content"]) for message in cell or () if message["role"] != "system")
 
     def _is_unreadable(self, text: str, *, is_target: bool) -> bool:
         side = "text_target" if is_target else "text"  # a translation model may have a vocabulary for each

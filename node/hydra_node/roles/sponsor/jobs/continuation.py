@@ -64,4 +64,6 @@ async def _export(session: Session, number: int, step: int | None, parent: Path,
         await write_model(host.ipfs, trained, folder, outcome=None)
     caveat = "rows that it was trained on make the new validation results look better than they are"
     report(Planning(f"continuing from step {trained.step:,} of job {number}; {caveat}"))
+    for warning in trained.warnings:
+        report(Planning(f"WARNING about job {number}: {warning}"))
     return folder

@@ -23,14 +23,21 @@ class ModelDelivery:
     session: Session
     out: Path | None = None
     has_new_test: bool = False
-    is_done: bool = field(default=False, init=False)
+    _is_done: bool = field(default=False, init=False)
     _exported: ModelExported | None = field(default=None, init=False)
     _card: bytes | None = field(default=None, init=False)
 
-    async def deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+    async def deliver_early(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
+        """Deliver before the job has ended. A failure must not end the command, which has yet to collect the refund."""
+        try:
+            await self._deliver(ipfs, number, report)
+            self._is_done = True
+        except (HydraError, OSError) as error:
+            report(Note(f"warning: cannot save the model now, and will try again when the job has ended: {error}"))
+
+    async def _deliver(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Evaluate first, so that the card has the results. Raises like `find_model`."""
         session = self.session
-        self.is_done = True
         holdout = await asyncio.to_thread(evaluation.remembered, session, number)
         if not (holdout or self.out):
             return
@@ -47,8 +54,8 @@ class ModelDelivery:
 
     async def conclude(self, ipfs: IpfsClient, number: int, report: Listener) -> None:
         """Once the job has ended, deliver unless that is done, and put the audit's result into an early card."""
-        if not self.is_done:
-            await self.deliver(ipfs, number, report)
+        if not self._is_done:
+            await self._deliver(ipfs, number, report)
             return
         if not self.out or not self._exported or self._exported.is_final:
             return
@@ -59,6 +66,11 @@ class ModelDelivery:
             if is_untouched and str(trained.checkpoint) == self._exported.cid:
                 await asyncio.to_thread(export.rewrite_card, home, ipfs, trained, self.out)
                 report(Note(f"{self.out / export.CARD_FILE} now has the result of the audit"))
+            best = trained.curve.best
+            if best and best.step > trained.step:  # it was certified during the notice
+                report(
+                    Note(f"step {best.step:,} has turned out better; run: hydra-node job export {number} --out FOLDER")
+                )
         except (HydraError, OSError) as error:
             report(Note(f"the card in {self.out} lacks the result of the audit: {error}"))
 

@@ -118,7 +118,7 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
     client = tracker.client
     number = tracker.number
     shown: set[CurvePoint] = set()
-    has_shown_stop = False
+    has_shown_stop = has_delivered = False
     while True:
         job = lifecycle.job_state(client.history, number)
         knows_best = tracker.knows_best  # first, so that all that has led to it is shown before the model
@@ -130,11 +130,12 @@ async def _report_curve(tracker: CurveTracker, delivery: ModelDelivery, report: 
                 shown.add(point)
         if job.ended_at:
             return
-        if has_stopped and not has_shown_stop:
-            report(await asyncio.to_thread(describe_notice, client, number, f"stopped early, {NO_IMPROVEMENT}"))
+        if job.canceled_at and not has_shown_stop:
+            report(describe_notice(job, number, f"stopped early, {NO_IMPROVEMENT}" if has_stopped else "canceled"))
             has_shown_stop = True
-        if knows_best and not delivery.is_done:
-            await delivery.deliver(tracker.host.ipfs, number, report)
+        if knows_best and not has_delivered:
+            await delivery.deliver_early(tracker.host.ipfs, number, report)
+            has_delivered = True
         await asyncio.sleep(POLL_SECONDS)
 
 

@@ -106,6 +106,7 @@ def _describe_verification(trained: TrainedModel) -> str:
     paragraphs = [
         CARD_WORDING[trained.assurance],
         describe_coverage(trained.spec.audit_rate, trained.certifications),
+        "All of this concerns only this job's steps, and not any model or earlier job from which it started.",
         *(f"**Warning:** {warning}." for warning in trained.warnings),
         f"To replay all of it on any machine, while a peer has the job's records, run `{command}`.",
     ]

@@ -82,7 +82,7 @@ async def find_model(
         home: Holds the kept checkpoints and the curve.
         job_id: The job, which may still run.
         step: The optimizer steps of another checkpoint to return.
-        measure: Whether to complete the curve first even for a running job, or for a stranger's.
+        measure: Whether to complete the curve first even if nothing has to be chosen, as for a stranger's job.
 
     Raises:
         NoModelError: There is neither a kept checkpoint nor a published one.
@@ -100,14 +100,15 @@ async def find_model(
     spec, _ = await asyncio.to_thread(load_spec, client, ipfs, job_id)
     own = load_own_job(home, spec.digest())
 
-    if measure or (own and published and step is None):
+    if measure or (own and step is None):
         try:
             await complete_curve(ipfs, spec, folder, own.baseline if own else None, published)
         except (HydraError, OSError) as error:
             if measure:
                 raise
             _log.warning("job %d: taking the last checkpoint, since it cannot be compared: %s", job_id, error)
-            step = head_of(client.history, job_id).step * spec.inner_steps
+            latest = published[0] if published else folder.checkpoints.steps()[-1]
+            step = latest * spec.inner_steps
 
     curve = folder.curve()
     available = {published[0]} if published else set()

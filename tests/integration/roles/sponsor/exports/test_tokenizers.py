@@ -144,6 +144,8 @@ def test_a_translator_is_told_its_languages_once(workshop, build, source, target
     assert source in read and target in written
     assert generate(out, skip_special_tokens=False).removeprefix("</s>").lstrip(" _").startswith(target)
     assert workshop.samples(workshop.draft(out, PHRASES, steps=2)) == workshop.samples(drafted)
+    _, truncated = workshop.samples(workshop.draft(out, PHRASES, steps=2, max_length=4))[0]
+    assert target in AutoTokenizer.from_pretrained(out).decode(truncated)
 
 
 def test_languages_are_refused_where_they_have_no_effect(workshop):

@@ -6,7 +6,7 @@ that the chain names, so a validator can withhold a checkpoint, but cannot forge
 
 import asyncio
 import contextlib
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -14,14 +14,15 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.engine.state import TrainState
 from hydra_node.compute.inputs import open_program
-from hydra_node.compute.spec import TrainingSpec
+from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.jobs.head import Head
+from hydra_node.protocol.jobs.estimate import checkpoint_bytes
+from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.job import swarm_id
 from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.runner.checkpoints import KeptCheckpoints
-from hydra_node.runner.journal import Journal, PeerJournals, checkpoint_interval, protocol_of
+from hydra_node.runner.journal import TIMEOUT_SECONDS, Journal, PeerJournals, checkpoint_interval, protocol_of
 from hydra_node.system import filesystem
 
 STATUS_SECONDS = 5.0  # for validators to say which states they have
@@ -29,7 +30,9 @@ STATUS_SECONDS = 5.0  # for validators to say which states they have
 
 def next_due(latest: int, spacing: int) -> int:
     """Return the step from which another checkpoint is wanted, given the step of the `latest`."""
-    return (latest // spacing + 1) * spacing
+    # Rounded to the nearest, or a validator could use up early stopping's patience with neighboring steps.
+    intervals_done = (latest + spacing // 2) // spacing
+    return (intervals_done + 1) * spacing
 
 
 def steps_to_try(due: int, head: int, saved: Collection[int], *, spacing: int, interval: int) -> list[int]:
@@ -51,7 +54,7 @@ def steps_to_try(due: int, head: int, saved: Collection[int], *, spacing: int, i
     return list(dict.fromkeys([*cheap, head])) if has_waited_too_long else cheap
 
 
-@dataclass(frozen=True)
+@dataclass
 class CheckpointFetcher:
     """Adds the states of job `number` to those that are `kept`. The job's program must be this machine's own."""
 
@@ -60,6 +63,7 @@ class CheckpointFetcher:
     number: int
     spec: TrainingSpec
     kept: KeptCheckpoints
+    _was_stalled: bool = False
 
     async def fetch_next(self, head: Head, spacing: int, *, is_over: bool) -> bool:
         """Keep the next checkpoint up to `head`, if one is due, and return False if it was looked for in vain.
@@ -71,18 +75,43 @@ class CheckpointFetcher:
         """
         latest = max(self.kept.steps(), default=0)
         due = next_due(latest, spacing)
-        steps = [head.step] if is_over and latest < head.step else []
-        if due > head.step and not steps:
+        wants_head = is_over and latest < head.step
+        if due > head.step and not wants_head:
             return True
         saved = await self._ask_for_saved_steps()
-        if due <= head.step:
-            steps[:0] = steps_to_try(due, head.step, saved, spacing=spacing, interval=checkpoint_interval(self.spec))
+        steps = []
+        if due <= head.step and not self._was_stalled:
+            steps = steps_to_try(due, head.step, saved, spacing=spacing, interval=checkpoint_interval(self.spec))
+        if wants_head or self._was_stalled:
+            steps.append(head.step)
+        try:
+            async with asyncio.timeout(None if self._was_stalled else self._transfer_seconds()):
+                state = await self._download_any(head, steps, spacing)
+        except TimeoutError:
+            # One validator can claim a state that the others have deleted, and send it as slowly as it likes. All of
+            # them can lead to the head, so from now on they compete for that.
+            self._was_stalled = True
+            return False
+        if state is not None:
+            await asyncio.to_thread(self.kept.add, state)
+        return state is not None or not steps
+
+    def _transfer_seconds(self) -> float:
+        """Return how long the job's slowest link needs for a validator's state and the steps up to its next one."""
+        spec = self.spec
+        size = checkpoint_bytes(spec) + checkpoint_interval(spec) * vector_format(spec).width
+        return TIMEOUT_SECONDS + size / spec.min_link_speed
+
+    async def _download_any(self, head: Head, steps: list[int], spacing: int) -> TrainState | None:
+        def is_wanted() -> bool:  # later on, honest validators have deleted the files
+            lifetime = 2 * max(spacing, checkpoint_interval(self.spec))
+            return head_of(self.client.history, self.number, final=True).step < head.step + lifetime
+
         for step in dict.fromkeys(steps):
-            state = await self._download(head, step, latest)
+            state = await self._download(head, step, is_wanted)
             if state is not None:
-                await asyncio.to_thread(self.kept.add, state)
-                return True
-        return not steps
+                return state
+        return None
 
     @cached_property
     def _journals(self) -> PeerJournals:
@@ -99,7 +128,7 @@ class CheckpointFetcher:
                 await asyncio.gather(*map(self._journals.poll, validators.values()))
         return {step for status in self._journals.statuses.values() for step in status.states}
 
-    async def _download(self, head: Head, step: int, latest: int) -> TrainState | None:
+    async def _download(self, head: Head, step: int, is_wanted: Callable[[], bool]) -> TrainState | None:
         def rebuild(copy: Journal) -> TrainState | None:
             return copy.rebuild(self._program, step, self._certified_digest(head, step))
 
@@ -107,9 +136,10 @@ class CheckpointFetcher:
             return await asyncio.to_thread(rebuild, copy)
 
         scratch = self.kept.folder / "download"  # a fixed name, so that what a killed process has left goes too
+        latest = max(self.kept.steps(), default=0)
         own = (latest, self.kept.path(latest))
         try:
-            return await self._journals.download_journal(step, Journal(scratch / "journal"), check, lambda: True, own)
+            return await self._journals.download_journal(step, Journal(scratch / "journal"), check, is_wanted, own)
         finally:
             filesystem.discard(scratch)
 

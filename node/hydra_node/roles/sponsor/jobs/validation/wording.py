@@ -53,8 +53,8 @@ def describe_results(curve: ValidationCurve, checkpoint: str) -> list[str]:
         return lines
     if point == start:
         lines.append(
-            "warning: no checkpoint beats the start on the validation split, so this is the model before its first "
-            "step; try a lower --lr, fewer --epochs or more data"
+            f"warning: no checkpoint beats the start on the validation split ({len(trained)} measured), so this is "
+            "the model before its first step; try a lower --lr, fewer --epochs or more data"
         )
     elif curve.criterion is Criterion.LATEST:
         lines.append("this is the latest checkpoint, since the validation split is not balanced like the training")
