@@ -131,6 +131,7 @@ def render_card(
         "Title": job_title(spec),
         "Model": describe_model(spec),
         "Weights": _describe_weights(recipe, has_8_bits),
+        "Base model": origin.model,
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Dataset CID": origin.dataset or spec.dataset,
