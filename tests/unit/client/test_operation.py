@@ -106,7 +106,10 @@ def test_a_listener_can_cancel_its_own_operation() -> None:
 
 def test_an_event_prints_safely_and_has_one_json_form() -> None:
     assert str(Note("\x1b[2J")) == r"\x1b[2J"
-    assert Progress("half", 5, job=2).to_json() == '{"event": "progress", "message": "half", "steps": 5, "job": 2}'
+    assert (
+        Progress("half", 5, job=2).to_json()
+        == '{"event": "progress", "message": "half", "steps": 5, "loss": null, "job": 2}'
+    )
     assert Notice("", Topic.PAUSED).to_json().startswith('{"event": "paused"')
 
 

@@ -201,5 +201,5 @@ def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
         schema = ItemSchema.from_dict(infer_schema(table))
         items = to_items(table, schema)
     # Otherwise a copy would pass for new with another system prompt.
-    assert "Be brief." in split_reply(schema.typed_columns(), items[0].features)[0]
+    assert "Be brief." not in split_reply(schema.typed_columns(), items[0].features)[0]
     assert len(items) == ROWS and items[0].features.replace(b"\0", b"").startswith(b"Be brief.\2Hi\3Hothe bus")

@@ -138,7 +138,7 @@ def hash_characters(texts: Sequence[str]) -> Features:
 def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
     """Return the prompt and the reply of an item: the reply is the assistant's messages, or the last column."""
     *parts, (column, last) = ((each, part.tobytes()) for each, part in split(columns, np.frombuffer(encoded, np.uint8)))
-    prompt = b"\0".join(part for _, part in parts)
+    prompt = b"\0".join(part for each, part in parts if each.role != "system")
     if column.kind == "messages":
         prompt, last = prompt + _ASSISTANT.sub(b"", last), b"".join(_ASSISTANT.findall(last))
     return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
