@@ -12,8 +12,9 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.jobs import training_data
-from hydra_validator.scoring.encoders.texts import split_reply
+from hydra_validator.scoring.encoders.texts import TextEncoder, split_reply
 from tests.support.ipfs.datasets import Memory, create, named_values
 
 ROWS = 30
@@ -202,4 +203,6 @@ def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
         items = to_items(table, schema)
     # Otherwise a copy would pass for new with another system prompt.
     assert "Be brief." not in split_reply(schema.typed_columns(), items[0].features)[0]
+    pairs = TextEncoder.fit(schema, Models(), items, seed=0).pairs
+    assert ("the", "bus") in pairs and ("be", "brief") not in pairs
     assert len(items) == ROWS and items[0].features.replace(b"\0", b"").startswith(b"Be brief.\2Hi\3Hothe bus")

@@ -22,7 +22,9 @@ from hydra_node.errors import HydraError
 
 for package in sys.argv[1:]:
     for module in pkgutil.walk_packages(importlib.import_module(package).__path__, package + "."):
-        importlib.import_module(module.name)
+        if module.name != "hydra_node.runner.ray_workers":  # only --ray imports it
+            importlib.import_module(module.name)
+import hydra_node.roles.verifier, hydra_node.roles.sponsor.jobs.follow
 import hydra_validator.cli, hydra_validator.audit.judge  # a trainer may have to appeal
 try:
     hydra_node.ExactTrainer

@@ -61,7 +61,8 @@ class TextEncoder:
     def fit(cls, schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> Self:
         """Count the pairs of words in a reference, which is in random order."""
         counted = frozenset(item.features for item in reference[:_COUNTED_TEXTS])
-        return cls(schema, models, seed, counted, Counter(pair for each in counted for pair in _word_pairs(each)))
+        pairs = Counter(pair for each in counted for pair in _word_pairs(_without_system_prompts(schema, each)))
+        return cls(schema, models, seed, counted, pairs)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
@@ -77,7 +78,7 @@ class TextEncoder:
 
     def _read_pairs(self, item: Item) -> int:
         """Return how many more of an item's pairs of words occur in other reference items forward than backward."""
-        pairs = _word_pairs(item.features)
+        pairs = _word_pairs(_without_system_prompts(self.schema, item.features))
         own = Counter(pairs if item.features in self.counted else ())
         forward = sum(self.pairs[pair] > own[pair] for pair in pairs)
         backward = sum(self.pairs[second, first] > own[second, first] for first, second in pairs)
@@ -142,6 +143,14 @@ def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
     if column.kind == "messages":
         prompt, last = prompt + _ASSISTANT.sub(b"", last), b"".join(_ASSISTANT.findall(last))
     return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
+
+
+def _without_system_prompts(schema: ItemSchema, encoded: bytes) -> bytes:
+    """Only an item's first words are counted, so a fluent system prompt would hide any nonsense after it."""
+    if not schema.has_replies:
+        return encoded
+    parts = split(schema.typed_columns(), np.frombuffer(encoded, np.uint8))
+    return _SYSTEM.sub(b"", b"".join(part.tobytes() for column, part in parts if column.role != "system"))
 
 
 def _normalize(text: str) -> str:
