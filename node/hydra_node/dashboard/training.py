@@ -153,7 +153,8 @@ def _progress(view: ChainView, number: int, head: Head, inner_steps: int) -> dic
     starts = [(0, each.timestamp) for each in view.history.find(events.Restarted, job_id=number, number=1)]
     certified = view.history.find(events.Certified, job_id=number)
     marks = [*starts, *((each.certificate.step, each.timestamp) for each in certified)][-_PACE_SEGMENTS:]
-    is_training = bool(marks) and head.step < terms.steps and not job.ended_at and view.now < job.work_end
+    is_closed = job.ended_at or job.canceled_at or view.now >= job.work_end
+    is_training = bool(marks) and head.step < terms.steps and not is_closed
     end_at = stalled_at = None
     if is_training:
         (first, start), (last, latest) = marks[0], marks[-1]

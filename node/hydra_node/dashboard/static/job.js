@@ -81,7 +81,9 @@ function campaignTiles(page) {
   ];
 }
 
-function model({ number, model: cid, export: status }) {
+function model({ number, model: cid, export: latest }) {
+  const isOutdated = cid && latest.state === "ready" && !latest.is_final;
+  const status = isOutdated ? { state: "none" } : latest;
   const prepare = () =>
     post(`/jobs/${number}/model`).catch((error) => alert(`Cannot prepare the model: ${error.message}`));
   const measured = Object.entries(status.metrics ?? {});

@@ -26,7 +26,7 @@ function status(job) {
 function validation(job) {
   if (!job.validation) return null;
   const { name, value, step, baseline } = validationMetric(job.validation);
-  return [h("strong", {}, value), note(`${name}, ${step}`), baseline && note(baseline)];
+  return [h("strong", {}, value), ` ${name}`, note(step), baseline && note(baseline)];
 }
 
 const JOB_COLUMNS = [

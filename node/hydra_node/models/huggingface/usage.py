@@ -76,7 +76,8 @@ def predict(prompt):
     return tokenizer.decode(tokens[0, ids.shape[1] :], skip_special_tokens=True)
 """
 _ADAPTER = """\
-The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model's name or folder:
+The folder `{folder}` holds only what was trained. Replace `BASE MODEL` with the base model that is named above.
+If that is an earlier job or export, use its export at that step, and not the pretrained model from which it started:
 ```python
 from peft import PeftModel
 from transformers import AutoConfig, {auto_class}{imports}

@@ -13,8 +13,10 @@ from hydra_node import Client, Config, HydraError, JobRequest, TrainingOptions, 
 from hydra_node.chain.contracts.actions import stake
 from hydra_node.chain.enums import Role
 from hydra_node.protocol.jobs.head import head_of
+from hydra_node.roles.sponsor.jobs.validation.folder import RunFolder
 from hydra_node.runner import local_training
 from tests.support.commands import PASSWORD, Command, client_of, started, until
+from tests.support.validator.validators import eventually
 
 
 def write_noisy(path: Path, classes: int = 2, noise: float = 1.0) -> Path:
@@ -91,7 +93,7 @@ async def test_a_paid_job_that_overfits_stops_pays_and_exports_its_best_step(tmp
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_a_background_node_draws_the_curve_and_a_new_run_continues_from_it(home: Path, hydra: Command, tmp_path):
+def test_a_background_node_stops_a_job_and_a_new_run_continues_from_it(home: Path, hydra: Command, tmp_path):
     for name in ("vera", "tom"):
         assert hydra("wallet", "new", name).returncode == 0
         assert hydra("devnet", "fund", name).returncode == 0
@@ -107,6 +109,11 @@ def test_a_background_node_draws_the_curve_and_a_new_run_continues_from_it(home:
             while len(job.curve().points) < 2:
                 until(trainer.stdout, "step")
         assert sponsor.create_job(replace(request, early_stopping=True)) == job
+        folder = RunFolder.of_job(home, sponsor.session.reader, job.number)
+        curve = job.curve()
+        worse = [replace(curve.points[-1], step=step, checkpoint="", loss=9.0) for step in (1000, 1200, 1400)]
+        folder.save_curve(replace(curve, points=(*curve.points, *worse)))
+        asyncio.run(eventually(lambda: sponsor.session.reader.escrow.job(job.number).canceled_at, "the cancellation"))
 
     point = job.curve().points[1]
     exported = job.export(tmp_path / "early", step=point.step)

@@ -72,8 +72,10 @@ def test_an_export_takes_the_best_of_what_is_there():
         choose_step(curve, [0, 10], wanted=5)
 
 
-def test_an_untrained_model_is_never_exported_silently():
-    assert "before its first step" in describe_results(curve_of([1, 2, 3]), "cid-0")[-1]
+def test_the_start_is_exported_only_if_training_has_diverged():
+    worse = curve_of([1, 3, 2])
+    assert worse.best.step == 20 and "no checkpoint beats the start" in str(describe_results(worse, "cid-20"))
+    assert "before its first step" in describe_results(curve_of([1, None]), "cid-0")[-1]
 
 
 def test_measuring_takes_a_small_part_of_a_short_run():

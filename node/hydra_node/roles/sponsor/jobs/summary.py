@@ -63,8 +63,8 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     if request.early_stopping:
         notice = timedelta(seconds=client.escrow.limits().notice_seconds + price.offer.window)
         lines["stopping"] = (
-            f"this machine cancels the job after {PATIENCE} checkpoints without improvement; all certified work is "
-            f"paid, and the refund waits for a notice of {notice} and for appeals"
+            f"this machine cancels the job after {PATIENCE} checkpoints without improvement, unless it is nearly "
+            f"done; all certified work is paid, and the refund waits for a notice of {notice} and for appeals"
         )
     return _show(
         plan,

@@ -136,7 +136,7 @@ def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int 
     measured = replace(curve, points=tuple(point for point in curve.points if point.step in available))
     if measured.best is None or not measured.points[-1].step:  # the untrained model must not win for lack of rivals
         return max(available)
-    if curve.best and curve.best != measured.best and curve.best.step:
+    if curve.best and curve.best != measured.best:
         _log.warning("the best checkpoint, of step %d, has been deleted from this machine", curve.best.step)
     return measured.best.step
 

@@ -69,8 +69,15 @@ class ValidationCurve:
 
     @property
     def best(self) -> CurvePoint | None:
-        """The point whose checkpoint an export takes, or None before the first."""
-        return min(self.points, key=self._rank, default=None)
+        """The point whose checkpoint an export takes, or None before the first. Step 0 is only the last resort."""
+        # A continued model may know some held-out rows already, and would win without ever learning its new class.
+        trained = [point for point in self.points if point.step and point.loss is not None]
+        return min(trained or self.points, key=self._rank, default=None)
+
+    @property
+    def beats_start(self) -> bool:
+        """Whether any checkpoint does at least as well as step 0."""
+        return any(self._rank(point) < self._rank(self.points[0]) for point in self.points)
 
     @property
     def has_plateaued(self) -> bool:

@@ -51,16 +51,15 @@ def describe_results(curve: ValidationCurve, checkpoint: str) -> list[str]:
         lines.append(curve.baseline.compare(curve.metrics_at(point)))
     if point != curve.best or not trained:
         return lines
+    if not curve.beats_start:
+        lines.append("warning: no checkpoint beats the start; try a lower --lr, fewer --epochs or more data")
     if point == start:
-        lines.append(
-            f"warning: no checkpoint beats the start on the validation split ({len(trained)} measured), so this is "
-            "the model before its first step; try a lower --lr, fewer --epochs or more data"
-        )
+        lines.append("training has diverged, so this is the model before its first step")
     elif curve.criterion is Criterion.LATEST:
         lines.append("this is the latest checkpoint, since the validation split is not balanced like the training")
     else:
         lines.append(
-            f"step {point.step:,} has the best validation {curve.criterion} of {len(curve.points)} checkpoints"
+            f"step {point.step:,} has the best validation {curve.criterion} of {pluralize(len(trained), 'checkpoint')}"
         )
     return lines
 
