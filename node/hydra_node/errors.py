@@ -3,11 +3,13 @@
 import re
 from collections.abc import Mapping
 
+_SHELL_WORD = r"""(?:'[^']*'|"[^"\\]*"|[^\s'"\\])++"""
 # A user's quoted value and a whole command are matched first, so that the flags within them stay as they are.
 _QUOTATION_OR_FLAG = re.compile(
-    r"""
+    rf"""
     (?<!\w) (['"`]) (?:\\.|[^\\])*? \1
     | \b hydra-(?:node|validator) [ ] [^;\n]*
+    | (?P<list>--(?:drop|use|skip-rows)) [ ] {_SHELL_WORD} (?:[ ] (?P=list) [ ] {_SHELL_WORD})* (?=[ ]to[ ])
     | (?<![^\s(]) --[a-z][a-z-]* (?![\w/-]|\.\w)
     """,
     re.VERBOSE,
@@ -38,6 +40,10 @@ class HydraError(Exception):
         """Replace each flag in the message that is a key of `names`. This undoes any earlier call."""
 
         def spell(found: re.Match[str]) -> str:
+            if found["list"] in names:  # "--drop a --drop b" is one list in Python and in TOML
+                words = re.findall(_SHELL_WORD, found[0])[1::2]
+                unquoted = [re.sub(r"""(['"])(.*?)\1""", r"\2", word) for word in words]
+                return f"`{names[found['list']]}={unquoted}`"
             return f"`{names[found[0]]}`" if found[0] in names else found[0]
 
         self._with_flags = self._with_flags or (self.what, self.expected, self.remedy)

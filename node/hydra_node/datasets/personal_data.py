@@ -109,24 +109,34 @@ _SAYS_IDENTIFIER = re.compile(
 )
 
 _DEGREES = r"[-+]?(1[0-7]\d|\d\d?)"
-_HEADINGS = {
-    # Each kind has the pattern of a column's name in snake case, and that of the start of its values.
-    PersonalData.POSITION: (
+_NOTATION = r"(_?(\d|[xy]|e\d|num|val(ue)?|(micro)?deg(rees)?|dd|dec(imal)?|wgs_?(84)?|coord|gps)){0,3}"
+_AXIS = rf"(.*_)?(gps|geo|dec)?(lat|lon|lng|latitude|longitude){_NOTATION}|((gps|geo|home|location)_?)?long{_NOTATION}"
+_HEADINGS = (
+    # Each rule has a kind, the pattern of a column's name in snake case, and that of the start of its values.
+    (
+        PersonalData.POSITION,
         r"(.*_)?((gps)?(latitud(e|ine)?|longitud(e|ine))|breitengrad|längengrad|(breedte|lengte)graad|enlem|boylam"
         r"|lintang|bujur|geograficzna|широта|долгота|[纬緯经經経]度|[위경]도|خط_(العرض|الطول)|अक्षांश|देशांतर"
         r"|geo_?(point|location|trace|shape)|lat_?(lo?ng?)|[ck]oord(s|inate[sn]|enadas|onnées))(_.*)?"
-        r"|(.*_)?(lat|lon|lng|gps|location)(_?(\d|[xy]|deg|dd))?|((gps|geo|home|location)_)?(long|longitud)",
+        rf"|{_AXIS}|(.*_)?(gps|location){_NOTATION}|((gps|geo|home|location)_)?longitud",
         # Three decimals locate a house within about 100 m. Two are a district.
         re.compile(rf"[\[( ]*{_DEGREES}[.,]\d{{3}}"),
     ),
-    PersonalData.DEVICE: (
+    (
+        PersonalData.POSITION,
+        rf"{_AXIS}|(.*_)?(easting|northing|utm_?[xyen])(_m)?",
+        # Degrees times a power of ten, meters on a grid, NMEA's 4807.038, or degrees after their hemisphere.
+        re.compile(rf"[-+]?(\d{{6}}|\d{{3,5}}\.\d{{3}})|[NSEW] ?{_DEGREES}[.,]\d{{3}}"),
+    ),
+    (
+        PersonalData.DEVICE,
         r"(.*_)?((device|android|advertising|hardware|phone|geräte)_?(id|uuid|identifier|serial|token|kennung)"
         r"|imei\d?|imsi|iccid|idf[av]|[ga]aid|udid|sim_?serial|subscriberid|(mac|ip)_?addr(ess)?"
         r"|id\w*_(dispositivo|(l.)?appareil|устройства|perangkat)|(设备|端末|デバイス|기기)_?(id|号))(_(no|number))?",
         re.compile(r"\S{6}"),  # a shorter one only numbers the sensors of a study
     ),
-    PersonalData.USER: (r"user_?name|submitted_by|submitter_name", re.compile(r"(?!anonymous|None|null|nan$)\w\S\S")),
-}
+    (PersonalData.USER, r"user_?name|submitted_by|submitter_name", re.compile(r"(?!anonymous|None|null|nan$)\w\S\S")),
+)
 # ODK writes the altitude and the accuracy in meters after a position.
 _GEOPOINT = re.compile(rf"({_DEGREES}\.\d{{4,}} ){{2}}-?\d+(\.\d+)? \d+(\.\d{{1,3}})?(;|$)")
 _POSITION = re.compile(
@@ -180,7 +190,7 @@ def _cards_and_contacts(text: str, heading: str) -> Iterator[PersonalDataMatch]:
 
 @lru_cache(16_384)
 def _kinds_named_by(heading: str) -> list[tuple[PersonalData, re.Pattern[str]]]:
-    return [(kind, value) for kind, (names, value) in _HEADINGS.items() if headings.matches(names, heading)]
+    return [(kind, value) for kind, names, value in _HEADINGS if headings.matches(names, heading)]
 
 
 def _positions_and_devices(text: str, heading: str) -> Iterator[PersonalData]:

@@ -88,6 +88,7 @@ def test_the_answers_of_a_survey_are_its_inputs(read, tool):
         {"year": list(range(1990, 2020)), "shop_id": [1, 2], "weight": [0, 70], "status": ["rejected", "open"]},
         {"timestamp": [f"2025-04-{n:02} 09:00:00" for n in NUMBERS], "device_id": [1, 2], "start": [3, 4]},
         {"pickup_time": TIMES, "latitude": [37.88], "longitude": [-122.23], "rating": [1, 5], "approved": [0, 1]},
+        {"location": [560001], "lat_accel": [1.2345], "long_accel": [1.2345], "price_excl": [3, 4]},
         {"longitud": [5.123], "lat_ms": [12.345], "NO": [n / 7 for n in NUMBERS]},
     ],
 )
@@ -102,6 +103,10 @@ def test_ordinary_columns_are_inputs(read, columns):
         ({"Muhuri wa muda": TIMES} | ANSWERS, [[*ANSWERS], ["Muhuri wa muda", *ANSWERS]]),
         ({"Anything else?": PROSE} | ANSWERS, [["Anything else?", "label"], [*ANSWERS]]),
         ({"Comment": PROSE} | ANSWERS, [["Comment", "label"], [*ANSWERS]]),
+        ({"pay": [f"${n},000" for n in NUMBERS], "Seen": [f"{n}.5 %" for n in NUMBERS]} | ANSWERS, [[*ANSWERS]]),
+        ({"pets": [["cat"], ["cat", "dog"]], "empty": [""]} | ANSWERS, [[*ANSWERS]]),
+        ({"Quiz 1": [3.7, 0.8, "-"]} | ANSWERS, [[*ANSWERS]]),
+        ({"crp": [3.7, 0.8, "<0.5"]} | ANSWERS, [[*ANSWERS]]),
         ({"title": PROSE} | TEXTS, [[*TEXTS], ["title", *TEXTS]]),
         ({"text": PROSE, "etiqueta": ["a", "b"]}, [["text", "etiqueta"], ["text"]]),
         ({"passage": PROSE} | PAIRS, [["prompt", "passage", "completion"], [*PAIRS]]),
@@ -128,6 +133,15 @@ def test_each_remedy_settles_a_doubt(read, columns, outcomes):
         TEXTS | {"was_cancelled": [False, True]},
         TEXTS | {"answer": ["accept", "reject"]},
         ANSWERS | {"_validation_status": ["Approved", "Not Approved"]},
+        ANSWERS | {"exclude": ["", "x"]},
+        ANSWERS | {"Exclusion reason": ["", "too fast", "no", "pilot"]},
+        ANSWERS | {"include": ["x", ""]},
+        ANSWERS
+        | {
+            "ResponseId": NUMBERS,
+            "Status": ["Spam", "Survey Preview", *["IP Address"] * 4],
+            "Finished": [1, 0, 0, 1, 1, 1],
+        },
         ANSWERS | {"split": ["train", "test"]},
     ],
 )
@@ -171,6 +185,8 @@ def annotation(*choices, **fields):
             {"data": [{"text": "hi"}], "annotations": [[annotation("a"), annotation("b", was_cancelled=True)]]},
             ["a"] * 2,
         ),
+        ({"text": PROSE, "label": [["a, c"], ["b"]]}, ["a, c", "b"]),
+        ({"text": PROSE, "label": ["['a']", "['b']"]}, ["a", "b"]),
         ({"text": PROSE, "accept": [["a"], ["b"]], "answer": ["accept"]}, ["a", "b"]),
     ],
 )
@@ -190,6 +206,21 @@ def test_annotations_become_classes(read, columns, labels):
 def test_other_annotations_are_refused(read, columns, reason):
     with pytest.raises(InvalidDataError, match=reason):
         read(columns)
+
+
+def test_an_empty_list_among_single_classes_needs_a_decision(read):
+    columns = {"text": PROSE, "label": [["a"], [], ["b"]]}
+    with pytest.raises(InvalidDataError, match="may be an unlabeled row"):
+        read(columns)
+    assert read(columns, label_kind="categories")["label"][:2] == [["a"], []]
+    assert read(columns, label_kind="category", skip_unlabeled=True)["label"][:2] == ["a", "b"]
+
+
+def test_a_campaign_collects_single_classes_in_lists(tmp_path):
+    path = write(tmp_path / "a.json", {"text": PROSE, "label": [["a"], ["b"]]})
+    with open_table(path, ReadOptions(), print) as reference, open_table(path, ReadOptions(), print) as submission:
+        items = to_items(submission, ItemSchema.from_dict(infer_schema(reference)))
+    assert [item.label for item in items[:2]] == [0, 1]
 
 
 def test_a_response_that_resembles_an_annotation_is_unchanged(read):

@@ -261,8 +261,9 @@ def test_unused_columns_are_left_out_or_reported_as_published(tmp_path):
 def test_unusable_table_columns_and_near_duplicate_classes_are_explained(tmp_path):
     path = tmp_path / "churn.csv"
     path.write_text("age,income,label\n" + "".join(f"{n},${n}00,{('yes', 'Yes', 'no')[n % 3]}\n" for n in range(400)))
-    report = create(path)[1]
-    assert "'income': neither plain numbers" in report and "differ only in case" in report
+    with pytest.raises(InvalidDataError, match="cannot read these columns: income"):
+        create(path)
+    assert "differ only in case" in create(path, drop=("income",))[1]
 
 
 @not_on_windows("symbolic links for ordinary users")

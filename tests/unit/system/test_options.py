@@ -49,12 +49,13 @@ def test_equal_values_get_one_form() -> None:
         ("the job's --lr, or the model's (--lr).", "the job's `lr`, or the model's (`lr`)."),
         ("no column 'a --lr b'; lower --lr", "no column 'a --lr b'; lower `lr`"),
         ("run: hydra-node job create --lr 1; or --lr", "run: hydra-node job create --lr 1; or `lr`"),
+        ("pass --drop a --drop 'b to c' to omit, or --drop it", "pass `drop=['a', 'b to c']` to omit, or `drop` it"),
         ("models--lr, --lr.csv, --lr-decay", "models--lr, --lr.csv, --lr-decay"),
     ],
 )
 def test_only_options_are_respelled(message: str, respelled: str) -> None:
     error = HydraError(message)
-    error.respell({"--lr": "lr"})
+    error.respell({"--lr": "lr", "--drop": "drop"})
     assert str(error) == respelled
     error.respell({})
     assert str(error) == message

@@ -1,7 +1,5 @@
 """Refuse an assignment of roles that would lose something, with the options that settle the question either way."""
 
-from collections.abc import Iterator
-
 from hydra_node.datasets import headings
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
@@ -14,7 +12,7 @@ _MAIN_TEXT = r"(text|sentence|question)(\d|_[ab])?|tweet|utterance|document|prem
 _TEXT_OR_REMARK = r"review|content|comment|message|body"
 _METADATA = r"source|lang(uage)?|dialect|locale|author|speaker|licen[cs]e|domain|url|title|year|date|split|meta(data)?"
 _PART_OF_PROMPT = r"history|choices|options|(option|choice)_?\w|[a-d]|contexts?|passages?|documents|schema"
-_SHOWN_VALUES = 8
+_MAX_SKIPPED_VALUES = 20
 
 
 def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted: set[str]) -> None:
@@ -46,12 +44,15 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
         _check_labeled_text(unused, texts)
     elif texts:
         _check_plain_text(unused, texts[0])
+    elif all(roles[name][0] != "image" for name in inputs):
+        _check_table(unused)
 
 
-def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> Iterator[InvalidDataError]:
-    """Yield an error for each column that marks rows as unfit for training, unless the user has decided about it."""
+def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> InvalidDataError | None:
+    """Return one error for all columns that mark rows as unfit for training, except those the user has decided on."""
     decided = {*options.drop, *options.use, *options.skipped_values()}
     unused_scope = FlagScope.RESPONSE if _has_responses(roles) else FlagScope.UNUSED
+    flags: dict[str, list[str]] = {}
     for name, profile in profiles.items():
         kind, role = roles.get(name, ("text", "unused"))
         is_table_input = role == "input" and kind in ("number", "category")
@@ -59,23 +60,45 @@ def find_flags(profiles: Profiles, roles: Roles, options: ReadOptions) -> Iterat
             continue
         against = row_flags.objections(name, profile.names, FlagScope.INPUT if is_table_input else unused_scope)
         if against:
-            skip = spell_option("--skip-rows", *(f"{name}={value}" for value in against[:_SHOWN_VALUES]))
-            remedy = f"pass {skip} to leave those rows out, or {spell_option('--drop', name)} to train on every row"
-            pair = [
-                each for each, assigned in roles.items() if assigned in (("text", "prompt"), ("text", "completion"))
-            ]
-            if is_table_input:
-                remedy += f", or {spell_option('--use', name)} to keep it as an input"
-            elif len(pair) == 2 and len(profile.names) > 1:
-                remedy += f", or {spell_option('--text', ','.join(pair))} {spell_option('--label', name)} to predict it"
-            yield InvalidDataError(
-                f"column {name!r} marks rows with {abbreviate(against)}, but they would count like all others",
-                remedy=remedy,
-            )
+            flags[name] = against
+        elif "" in profile.placeholders and row_flags.ticks_wanted_rows(name, profile.names):
+            flags[name] = [""]
+    if not flags:
+        return None
+    marks = [f"column {name!r} marks rows with {abbreviate(each) or 'an empty cell'}" for name, each in flags.items()]
+    return InvalidDataError(
+        f"{', and '.join(marks)}, but they would count like all others", remedy=_flag_remedy(flags, profiles, roles)
+    )
+
+
+def _flag_remedy(flags: dict[str, list[str]], profiles: Profiles, roles: Roles) -> str:
+    skipped = [f"{name}={value}" for name, against in flags.items() for value in against]
+    skip = f"pass {spell_option('--skip-rows', *skipped)} to leave those rows out, or"
+    if len(skipped) > _MAX_SKIPPED_VALUES:  # a shortened list would let the other marked rows through
+        skip = "remove those rows, or pass"
+    remedy = f"{skip} {spell_option('--drop', *flags)} to train on every row"
+    pair = [name for name, assigned in roles.items() if assigned in (("text", "prompt"), ("text", "completion"))]
+    first, *further = flags
+    if flags.keys() <= roles.keys():
+        remedy += f", or {spell_option('--use', *flags)} to learn from the marks too"
+    elif len(pair) == 2 and not further and len(profiles[first].names) > 1:
+        remedy += f", or {spell_option('--text', ','.join(pair))} {spell_option('--label', first)} to predict it"
+    return remedy
 
 
 def _has_responses(roles: Roles) -> bool:
     return any(kind == "messages" or role == "completion" for kind, role in roles.values())
+
+
+def _check_table(unused: Profiles) -> None:
+    """A table's model cannot read amounts such as "$52,000", lists or names, but they may be what matters most."""
+    lost = [name for name, profile in unused.items() if profile.scalars or profile.counts["nested"]]
+    if lost:
+        raise InvalidDataError(
+            f"the model cannot read these columns: {abbreviate(lost)}",
+            expected="numbers without units or thousands separators, dates such as 2024-12-31, or repeated categories",
+            remedy=f"rewrite them in such a form, or pass {spell_option('--drop', *lost)} to leave them out",
+        )
 
 
 def _check_prompt(unused: Profiles, roles: Roles) -> None:

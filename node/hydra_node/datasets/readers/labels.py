@@ -44,7 +44,7 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKi
     if (has_words and has_several) or any(_ENTITY_TAGS.match(each) for each in profile.names):
         return "tags"
     if profile.counts["list"]:
-        return "categories"
+        return _kind_of_lists(name, profile)
     if profile.kind == "number":
         return _kind_of_numbers(name, profile)
     amounts = [each for each in profile.names if _AMOUNT.fullmatch(each)]
@@ -54,6 +54,14 @@ def infer_kind(name: str, profile: ColumnProfile, *, has_words: bool) -> LabelKi
         return "categories"
     if len(profile.names) > max(_FEW_CLASSES, 0.9 * profile.scalars):
         raise _ambiguous(name, "almost every row has its own label", "--prompt and --completion to generate texts")
+    return "category"
+
+
+def _kind_of_lists(name: str, profile: ColumnProfile) -> LabelKind:
+    if not profile.has_only_short_lists:
+        return "categories"
+    if profile.counts["empty list"]:
+        raise _ambiguous(name, "no list has several classes, so an empty one may be an unlabeled row", _AS_SEVERAL)
     return "category"
 
 

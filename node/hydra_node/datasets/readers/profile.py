@@ -12,7 +12,7 @@ from hydra_node.datasets import dates, images
 from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations
-from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, parse, to_image, to_text
+from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
 _FEW = 20
@@ -27,7 +27,7 @@ Form = Literal[
     "placeholder",  # such as NA
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
-    "list", "array", "nested", "messages", "message fields",
+    "list", "empty list", "list of one", "array", "nested", "messages", "message fields",
     "image", "color", "pages",
 ]  # fmt: skip
 """What can be observed about a value. One value may have several forms."""
@@ -92,6 +92,8 @@ class ColumnProfile:
         """Account for a value. Raises ValueError or TypeError if it is malformed."""
         if is_list(value):
             self._count("list", where)
+            if (length := list_length(value)) <= 1:
+                self._count("list of one" if length else "empty list", where)
         if type(value) is str:
             self._add_scalar(value, where)
         elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
@@ -136,6 +138,12 @@ class ColumnProfile:
     def has_lists(self) -> bool:
         """Whether most values are lists, which may be written as text."""
         return 2 * self.counts["list"] > self.scalars + self.counts["nested"] + self.counts["array"]
+
+    @property
+    def has_only_short_lists(self) -> bool:
+        """Whether every value is a list of at most one item, which is how doccano writes a single class."""
+        short = self.counts["list of one"] + self.counts["empty list"]
+        return 0 < short == self.scalars + self.counts["nested"] + self.counts["array"]
 
     @property
     def scalars(self) -> int:

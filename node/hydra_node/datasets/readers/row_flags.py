@@ -18,11 +18,16 @@ class FlagScope(Enum):
 
 _NO = r"0|-1|false|no?|f|falsch|faux|falso|nein|non|não|нет|否"
 _YES = r"1|true|y(es)?|t|wahr|vrai|verdadero|ja|oui|s[ií]m?|да|是"
+_TICK = r"[x*✓✔☑✅]\ufe0f?|checked"
+_MARKED = rf"(?!({_NO}|-|ok|keep|included?|unchecked)$)(?s:.+)"  # people write a yes, a cross or their reason
+_NO_RESPONSE = r"(imported )?spam|(survey |offline )*preview|(survey )?test|duplicate|excluded?|withdrawn"
 _REJECTED = r"reject(ed)?|ignored?|skip(ped)?|discard(ed)?|deleted|invalid|(validation.status.)?not.approved"
 _DISLIKED = r"bad|poor|wrong|incorrect|neg(ative)?|(thumbs?.?)?down(vote)?|disliked?|un(safe|helpful|desirable)|👎"
 _PREFIX = r"((is|was|should|do)_)?"
 TRAIN = _PREFIX + r"(train(able|ing)?|use_(for|in)_train(ing)?|((compute|calculate)_)?loss(_mask)?|learn)"
 """The pattern of the names of flags that say whether to train on something."""
+_INCLUDE = _PREFIX + r"(include|keep)(_(row|case|in_analysis))?"
+_EXCLUDE = _PREFIX + r"(to_)?(excl(uded?|usion)?|ignore|omit|discard|remove)(_(row|case|flag|reason|from_\w+))?"
 _SPLIT = r"split|subset|set|partition"
 _FORM_STATUS = r"(\w+_)?complete"
 _WEIGHT = r"(sample|example|loss|row)_weight"
@@ -37,14 +42,15 @@ _ALWAYS = (
     (_SPLIT, "test(ing)?|val(id(ation)?)?|dev|eval"),
     ("is_train|use_(for|in)_train(ing)?", _NO),
     ("train", "false"),
-    ("exclude|ignore|do_not_(train|use)", _YES),
+    (_INCLUDE, _NO),
+    (f"{_EXCLUDE}|do_not_(train|use)", _MARKED),
     (_WEIGHT, "0"),
 )
 _IF_UNUSED = (
     (TRAIN, _NO),
     (_PREFIX + "(included?|keep|use|usable|valid|approved|accepted|finished|consent|review_result)", _NO),
-    (_PREFIX + "(cancell?ed|skip(ped)?|ignored|excluded|deleted|removed|rejected|discard(ed)?|flagged)", _YES),
-    (r"answer|(\w+_)?status|review(_state)?|decision|verdict", f"{_REJECTED}|survey preview"),
+    (_PREFIX + "(cancell?ed|skip(ped)?|ignored|deleted|removed|rejected|discarded|flagged)", f"{_YES}|{_TICK}"),
+    (r"answer|(\w+_)?status|review(_state)?|decision|verdict", f"{_REJECTED}|{_NO_RESPONSE}"),
     (_FORM_STATUS, "0|incomplete"),
     ("weight", "0"),
 )
@@ -74,6 +80,12 @@ def objections(name: str, values: Collection[str], scope: FlagScope) -> list[str
     # A file may be one split, and many REDCap projects never mark a form as complete.
     is_uniform = headings.matches(f"{_SPLIT}|{_FORM_STATUS}", name) and len(found) == len(values)
     return [] if is_uniform else sorted(found)
+
+
+def ticks_wanted_rows(name: str, values: Collection[str]) -> bool:
+    """Return whether a column only ticks the rows to include, so that an empty cell speaks against its row."""
+    are_ticks = all(re.fullmatch(f"{_YES}|{_TICK}", each.lower()) for each in values)
+    return bool(values) and are_ticks and headings.matches(_INCLUDE, name)
 
 
 def single_values(fields: Mapping[str, Any]) -> Iterator[tuple[str, str]]:

@@ -93,6 +93,7 @@ class Table:
         self._screening = PersonalDataScan() if publishes else None  # None once there is nothing left to decide
         self._left_out: set[int] = set()
         self._located_photos = 0
+        self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
     def scan(self) -> None:
         """Make the first pass, which counts the rows and profiles the columns."""
@@ -162,7 +163,7 @@ class Table:
         try:
             assigned = column_roles.assign(readable, self.options, self._source.context.names, omitted)
             column_roles.reject_unused_options(self.options, assigned)
-            for flagged in doubts.find_flags(readable, assigned, self.options):
+            if flagged := doubts.find_flags(readable, assigned, self.options):
                 raise flagged
             doubts.check_guess(readable, assigned, self.options, omitted)
         except InvalidDataError as error:
@@ -171,14 +172,12 @@ class Table:
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
-        optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
-        self.screen(dict.fromkeys([*kept, *assigned]), optional)
+        self._optional = tabular.union(readable.keys() - assigned.keys()).difference(self.options.keep)
+        self.screen(dict.fromkeys([*kept, *assigned]), self._optional)
         unread = [name for name in readable if name in omitted and name not in assigned]
         if tabular and unread:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
-            if tabular and name not in assigned and name not in omitted and profile.kind == "text":
-                self.report(f"  {name!r}: neither plain numbers nor a few categories; convert it to use it as an input")
             if keep_unused or name in self.options.keep:
                 assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
             elif name not in assigned:
@@ -219,7 +218,7 @@ class Table:
         """Raise InvalidDataError for a flag beside the `columns` of other data. In a test set, only warn of it."""
         roles = {name: (column.kind, column.role) for name, column in columns.items()}
         others = {name: profile for name, profile in self.profiles.items() if name not in columns}
-        for flagged in doubts.find_flags(others, roles, self.options):
+        if flagged := doubts.find_flags(others, roles, self.options):
             if self._publishes:
                 raise InvalidDataError(f"{self.name}: {flagged.what}", remedy="remove those rows, or that column")
             self.report(f"WARNING: {self.name}: {flagged.what}")
@@ -255,7 +254,8 @@ class Table:
                     raise _invalid(where, name, error, remedy) from error
                 skipped += 1
             except (ValueError, TypeError) as error:
-                raise _invalid(where, name, error) from error
+                remedy = self._number_remedy(name) if isinstance(error, values.NotANumberError) else ""
+                raise _invalid(where, name, error, remedy) from error
             else:
                 _require_equal_lengths(where, row, aligned)
                 yield where, row
@@ -263,6 +263,12 @@ class Table:
             self.report(f"left out {skipped:,} row(s) without a label")
         if self._located_photos:
             self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
+
+    def _number_remedy(self, name: str) -> str:
+        remedy = "replace each such value with a plain number, or with an empty cell if it is missing"
+        if name in self._optional:
+            remedy += f", or pass {spell_option('--drop', name)} to leave the column out"
+        return remedy
 
     def _extended(self, name: str, column: Column) -> Column:
         """Return a column of other data with this source's gaps, further categories and type of array."""
@@ -319,7 +325,8 @@ class Table:
             return cell
         if lists.is_missing(cell) or (self.options.skip_unlabeled and not values.to_text(cell).strip()):
             return None
-        return lists.read(cell)
+        classes = lists.read(cell)
+        return next(iter(classes), None) if column.kind == "category" else classes
 
     def _records(self, action: str) -> Records:
         """Make one pass over the source, reporting its progress."""
@@ -368,12 +375,15 @@ class Table:
             if not count:
                 raise no_effect("--skip-rows", f"row whose {name!r} is {value!r}")
 
+    def _has_class_in_list(self, name: str, kind: Kind, role: Role) -> bool:
+        return kind == "category" and role == "label" and self.profiles[name].has_only_short_lists
+
     def _scan_label_lists(self, name: str, kind: Kind) -> tuple[str, ...]:
         """Return the classes of a column with several per row. How to split it is known only after the first pass."""
         separator = labels.find_separator(self.profiles[name].names) if kind == "categories" else None
         if separator and self.profiles[name].counts["nested"]:
             separator = ""  # beside real lists, "Food, drink" is one class
-        found = self._label_lists[name] = labels.LabelLists(separator, is_set=kind == "categories")
+        found = self._label_lists[name] = labels.LabelLists(separator, is_set=kind != "tags")
         empty = 0
         for where, record in self._records("scanned the labels of"):
             try:
@@ -386,7 +396,7 @@ class Table:
             found.check()
         except ValueError as error:
             raise _invalid(self.name, name, error) from error
-        if empty and not self.options.skip_unlabeled:
+        if empty and kind != "category" and not self.options.skip_unlabeled:
             self.report(f"  {name!r}: {empty:,} empty cell(s) are read as rows to which no class applies")
         if found.is_multi_hot:
             self.report(f"  {name!r}: read as a 0 or 1 for each class; the classes are named by their position")
@@ -405,7 +415,10 @@ class Table:
             )
         if column.kind == "number":
             self._check_separators(name)
-        if column.kind in ("text", "category") and column.role not in ("unused", "tools"):
+        if name not in self._label_lists and self._has_class_in_list(name, column.kind, column.role):
+            self._scan_label_lists(name, column.kind)  # a campaign's columns arrive without this scan
+        takes_single_values = column.kind in ("text", "category") and name not in self._label_lists
+        if takes_single_values and column.role not in ("unused", "tools"):
             for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
@@ -427,7 +440,7 @@ class Table:
         profile = self.profiles[name]
         scale = self.options.scale
         column = partial(Column, name, kind, role)
-        if kind in ("categories", "tags"):
+        if kind in ("categories", "tags") or self._has_class_in_list(name, kind, role):
             return column(names=self._scan_label_lists(name, kind))
         if kind == "category":
             absent = bool(profile.placeholders & self.gap_spellings)

@@ -33,6 +33,10 @@ class MissingLabelError(ValueError):
     """A row has no label."""
 
 
+class NotANumberError(ValueError):
+    """A cell among numbers holds something else, such as "-" or "<0.5"."""
+
+
 def to_text(value: Any) -> str:
     """Return any value as a string, which is empty if the value is missing."""
     if isinstance(value, str):
@@ -98,7 +102,7 @@ def to_image(value: Any) -> bytes:
 def _to_number(value: Any) -> float | None:
     name, number = parse(to_text(value))
     if name not in MISSING and (number is None or abs(number) > _MAX_FLOAT32):
-        raise ValueError(f"{name[:60]!r} is not a finite number")
+        raise NotANumberError(f"{name[:60]!r} is not a finite number")
     return number
 
 
@@ -169,6 +173,13 @@ def is_list(value: Any) -> bool:
     if isinstance(value, str):
         return _WRITTEN_LIST.fullmatch(value) is not None
     return isinstance(value, list | np.ndarray)
+
+
+def list_length(value: Any) -> int:
+    """Return the number of items in a value for which `is_list` holds."""
+    if isinstance(value, str):
+        return len(_ITEM.findall(value))
+    return value.size if isinstance(value, np.ndarray) else len(value)
 
 
 def split(value: Any, separator: str | None = None) -> list[Any]:
