@@ -36,7 +36,7 @@ def test_a_local_run_exports_its_best_step_also_after_a_crash(tmp_path: Path, mo
     exported = client.train_locally(request, tmp_path / "out")
     points = [each for each in seen if isinstance(each, events.Validated)]
     assert 0 < exported.step < points[-1].step < 100
-    assert exported.metrics["after"]["loss"] == min(each.metrics["loss"] for each in points)
+    assert exported.metrics["after"]["accuracy"] == max(each.metrics["accuracy"] for each in points)
     assert f"**{exported.step} (this model)**" in (tmp_path / "out" / "README.md").read_text()
 
     take_step = local_training.take_step

@@ -1,7 +1,6 @@
 """Which checkpoint a sponsor gets, which ones its machine keeps, and when a job is stopped."""
 
 import asyncio
-from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, MagicMock
 
@@ -61,11 +60,6 @@ def test_a_run_stops_only_when_nothing_improves(losses, accuracies, stops):
 def test_a_job_is_not_canceled_if_that_would_only_delay_its_refund(certified, cancels):
     head = Head(certifications=(Certification(1, 0, Certificate(certified, b"", b"", ""), 1),))
     assert should_cancel(curve_of([9, 1, 2, 3, 4]), head, steps=100, segment=10) == cancels
-
-
-def test_a_lucky_sample_does_not_outweigh_the_loss():
-    curve = curve_of([2, 0.9, 0.6], [0.1, 0.85, 0.83], Criterion.ACCURACY)
-    assert curve.best.step == 20 and replace(curve, samples=2000).best.step == 10
 
 
 def test_an_export_takes_the_best_of_what_is_there():

@@ -133,14 +133,12 @@ def choose_step(curve: ValidationCurve, available: Collection[int], wanted: int 
             steps = ", ".join(map(str, sorted(available)))
             raise InvalidOptionError(f"this machine has no checkpoint of step {wanted}", expected=f"one of {steps}")
         return wanted
-    best = curve.best
-    if best is None or len(curve.points) == 1:  # the untrained model must not win for lack of rivals
+    measured = replace(curve, points=tuple(point for point in curve.points if point.step in available))
+    if measured.best is None or not measured.points[-1].step:  # the untrained model must not win for lack of rivals
         return max(available)
-    if best.step in available:
-        return best.step
-    _log.warning("this machine does not have the best checkpoint, of step %d", best.step)
-    remaining = tuple(point for point in curve.points if point != best)
-    return choose_step(replace(curve, points=remaining), available)
+    if curve.best and curve.best != measured.best:
+        _log.warning("the best checkpoint, of step %d, has been deleted from this machine", curve.best.step)
+    return measured.best.step
 
 
 def store_kept(ipfs: IpfsClient, spec: TrainingSpec, folder: RunFolder, step: int) -> Cid:

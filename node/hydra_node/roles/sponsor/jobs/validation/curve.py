@@ -4,7 +4,6 @@ import math
 from collections.abc import Collection
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from functools import reduce
 from typing import Self
 
 from hydra_node.compute.spec import TrainingSpec
@@ -26,7 +25,7 @@ class Criterion(StrEnum):
     """What makes a checkpoint the best."""
 
     ACCURACY = "accuracy"
-    """For one class per sample. The loss decides between accuracies that are within a standard error."""
+    """For one class per sample. The loss, which often rises while a classifier still improves, only breaks ties."""
     LOSS = "loss"
     """For every other task."""
     LATEST = "latest"
@@ -73,12 +72,12 @@ class ValidationCurve:
         """The point whose checkpoint an export takes, or None before the first. Step 0 is only the last resort."""
         # A continued model may know some held-out rows already, and would win without ever learning its new class.
         trained = [point for point in self.points if point.step and point.loss is not None]
-        return reduce(self._better, trained) if trained else next(iter(self.points), None)
+        return min(trained or self.points, key=self._rank, default=None)
 
     @property
     def beats_start(self) -> bool:
         """Whether any checkpoint does at least as well as step 0."""
-        return any(self._better(self.points[0], point) is point for point in self.points[1:] if point.loss is not None)
+        return any(self._rank(point) < self._rank(self.points[0]) for point in self.points)
 
     @property
     def has_plateaued(self) -> bool:
@@ -106,16 +105,10 @@ class ValidationCurve:
         figures = {"step": point.step, "loss": point.loss, "accuracy": point.accuracy, "rmse": point.rmse}
         return {name: value for name, value in figures.items() if value is not None} | {"samples": self.samples}
 
-    def _better(self, earlier: CurvePoint, later: CurvePoint) -> CurvePoint:
+    def _rank(self, point: CurvePoint) -> tuple[float, ...]:
         if self.criterion is Criterion.LATEST:
-            return later
-        # On a hundred samples, the highest of ten accuracies is mostly luck. The loss varies far less.
-        gain = self._error_rate(earlier) - self._error_rate(later)
-        mean = (self._error_rate(earlier) + self._error_rate(later)) / 2
-        standard_error = math.sqrt(abs(mean * (1 - mean)) / self.samples)
-        if abs(gain) > standard_error:
-            return later if gain > 0 else earlier
-        return later if _loss(later) <= _loss(earlier) else earlier
+            return point.loss is None, -point.step
+        return point.loss is None, self._error_rate(point), _loss(point), -point.step
 
     def _error_rate(self, point: CurvePoint) -> float:
         return 1 - (point.accuracy or 0.0) if self.criterion is Criterion.ACCURACY else 0.0

@@ -1,14 +1,12 @@
 """A validation curve in words, for the terminal and the model card."""
 
 from collections.abc import Mapping
-from dataclasses import replace
 
 from hydra_node.events import Validated
 from hydra_node.roles.sponsor.jobs.validation.curve import PATIENCE, Criterion, CurvePoint, ValidationCurve
 from hydra_node.system.terminal import format_number, pluralize
 
 NO_IMPROVEMENT = f"because {PATIENCE} checkpoints in a row brought no improvement"
-_RULES = {Criterion.LOSS: "loss", Criterion.ACCURACY: "accuracy or, where that differs only by chance, by loss"}
 
 
 def describe_metrics(measured: Mapping[str, float]) -> str:
@@ -32,7 +30,7 @@ def announce(curve: ValidationCurve, point: CurvePoint, job: int | None) -> Vali
     text = f"step {point.step:,}: {describe_metrics(measured)}"
     if curve.baseline:
         text += f" (baseline {curve.baseline.metric.show(curve.baseline.baseline)})"
-    up_to_it = replace(curve, points=curve.points[: curve.points.index(point) + 1])
+    up_to_it = ValidationCurve(curve.points[: curve.points.index(point) + 1], criterion=curve.criterion)
     is_best = point == up_to_it.best
     if is_best and point.step and curve.criterion is not Criterion.LATEST:
         text += ", the best so far"
@@ -61,7 +59,7 @@ def describe_results(curve: ValidationCurve, checkpoint: str) -> list[str]:
         lines.append("this is the latest checkpoint, since the validation split is not balanced like the training")
     else:
         lines.append(
-            f"step {point.step:,} is the best of {pluralize(len(trained), 'checkpoint')}, by {_RULES[curve.criterion]}"
+            f"step {point.step:,} has the best validation {curve.criterion} of {pluralize(len(trained), 'checkpoint')}"
         )
     return lines
 
