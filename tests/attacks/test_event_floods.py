@@ -47,8 +47,8 @@ def client() -> Any:
     return SimpleNamespace(
         history=history,
         deployment=SimpleNamespace(chain_id=CHAIN),
-        training=SimpleNamespace(address=REGISTRY, min_trainer_stake=lambda: STAKE),
-        stakes=SimpleNamespace(min_validator_stake=lambda: STAKE),
+        training=SimpleNamespace(address=REGISTRY),
+        min_stakes=dict.fromkeys(Role, STAKE),
     )
 
 

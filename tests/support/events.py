@@ -2,9 +2,11 @@
 
 import dataclasses
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.contracts.poller import Intervals, Poller
 from hydra_node.chain.events.index import EventIndex
 
 LOCATION = {
@@ -23,12 +25,23 @@ def make_event(kind: type[E], /, **values: Any) -> E:
     return kind(**(unset | LOCATION | values))
 
 
+def fast_poller(poll: Callable[[], None] = lambda: None) -> Poller:
+    """Return a poller that calls `poll` about every millisecond."""
+    return Poller(poll, Intervals(idle=0.001, working=0.001))
+
+
 class FakeHistory(EventIndex):
     """An `EventStore` without a chain. It holds the given events, all of them final."""
 
     def __init__(self, *events: ContractEvent) -> None:
         super().__init__()
         self.replace_from(0, events, sys.maxsize)
+        self.head = 0
+        self.now = 0
+
+    @property
+    def count(self) -> int:
+        return len(self._events)
 
     def refresh(self) -> None:
         pass

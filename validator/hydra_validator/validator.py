@@ -16,6 +16,7 @@ from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_node.system import extras
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
+from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Judge, Opinion, Services
 from hydra_validator.committee.policy import Policy
@@ -68,15 +69,30 @@ class Validator:
     async def _serve_jobs(self) -> None:
         watch = self.services.watch
         policy = self.policy or Policy(watch.client.currency)
-        served = 0  # jobs are numbered from one, without gaps
+        await watch.until_time(1)
+        agenda = await watch.call(Agenda.load, self.services, "serve")
+        started: set[int] = set()
+
+        async def serve(job_id: int) -> None:
+            # A reorg could give the number to another job. The first draw's window may begin as soon as none can.
+            watch.urgent.add(job_id)
+            await watch.until(lambda: watch.find(JobOpened, job_id=job_id, final=True) or is_gone(job_id))
+            watch.urgent.discard(job_id)
+            if not is_gone(job_id):
+                await self.agent_class(judge_for(self.services, job_id), self.secrets, policy).run()
+            agenda.finish(job_id)
+            started.remove(job_id)
+
+        def is_gone(job_id: int) -> bool:
+            return not watch.find(JobOpened, job_id=job_id)
+
         async with asyncio.TaskGroup() as group:
             while True:
+                for job_id in agenda.due(watch.now):
+                    if job_id not in started:
+                        started.add(job_id)
+                        group.create_task(serve(job_id), name=f"job {job_id}")
                 await watch.next_update()
-                newest = watch.client.history.latest(JobOpened, final=True)
-                while newest and served < newest.job_id:
-                    served += 1
-                    agent = self.agent_class(judge_for(self.services, served), self.secrets, policy)
-                    group.create_task(agent.run(), name=f"job {served}")
 
     def _announce(self) -> None:
         host = self.services.host
@@ -110,6 +126,7 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
     """
     watch = services.watch
     history = watch.client.history
+    watch.urgent.add(job_id)
     async with in_background(watch.run()):
         await watch.until_time(1)
         judge = judge_for(services, job_id)

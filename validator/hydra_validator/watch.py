@@ -1,4 +1,4 @@
-"""Chain polling shared by a validator's agents: one task polls while the others wait on conditions."""
+"""A validator's view of the chain: one task follows the poller while the agents wait on conditions."""
 
 import asyncio
 import contextvars
@@ -12,13 +12,14 @@ from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth, poll_seconds
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Listener, Notice
 from hydra_node.events import Topic as CommonTopic
 
-POLL_SECONDS = 0.4
+TICK_SECONDS = 0.5  # between an agent's looks at its peers and its own work, which need no request
+SEED_RETRY_SECONDS = 1.0
 SEED_SECONDS = 20.0  # relays publish a round a little after its time, and a chain's clock may be ahead
 CHAIN_THREADS = 256  # a transaction occupies one until it is mined
 T = TypeVar("T")
@@ -30,10 +31,13 @@ class Watch:
     def __init__(self, client: ChainClient, report: Listener) -> None:
         self.client = client
         self.now = 0  # chain time, seconds
+        self.urgent: set[int] = set()  # the jobs in which this validator has a seat, a vote or an unchecked result
         self.is_connected = True  # whether the latest poll has succeeded
         self._report = report
         self._history = client.history
         self._seeds: dict[bytes, bytes] = {}  # by block hash
+        self._final_time = 0  # of the latest block that is known to be final, and whose events are known to be complete
+        self._final_at_head = (-1, 0)  # a head, and the time of the block that was final below it
         self._updated = asyncio.Condition()
         self._threads = ThreadPoolExecutor(CHAIN_THREADS, "chain")
 
@@ -48,20 +52,19 @@ class Watch:
         return 2 if self.client.deployment.chain_id in LOCAL_CHAINS else 30
 
     async def run(self) -> None:
-        """Poll the chain until canceled, retrying during RPC outages."""
+        """Follow the chain until canceled, also through RPC outages."""
+        updates = self.client.poller.subscribe()
         while True:
             try:
-                # Read the time first, so that the history holds every event up to `now`.
-                now = await self.call(chain_time, self.client.rpc)
-                await self.call(self._history.refresh)
-                self.now = now
-                self.is_connected = True
+                # The tick also applies a new pace, which the agents set after each update.
+                if await updates.next(Pace.WORKING if self.urgent else Pace.IDLE, tick=TICK_SECONDS):
+                    self.is_connected = True
+                self.now = self._history.now
             except (RpcUnavailableError, RpcError) as error:
                 self.is_connected = False
                 self._report(Notice(str(error), CommonTopic.CHAIN_UNAVAILABLE))
             async with self._updated:
                 self._updated.notify_all()
-            await asyncio.sleep(poll_seconds(self.client.deployment.chain_id, POLL_SECONDS))
 
     def find(self, kind: type[E], /, *, final: bool = False, **values: Any) -> list[E]:
         """Return the matching events in chain order; with `final`, only finalized ones."""
@@ -73,23 +76,37 @@ class Watch:
         return bool(self.find(Accepted, job_id=job_id, validator=self.client.address, draw=draw))
 
     async def until(self, probe: Callable[[], T]) -> T:
-        """Return the first truthy result of `probe`, which is called now and after each poll."""
+        """Return the first truthy result of `probe`, which is called now and after each update."""
         async with self._updated:
             return await self._updated.wait_for(probe)
 
     async def next_update(self) -> None:
-        """Wait until the next poll has finished."""
+        """Wait until the next poll has finished, or for a tick if that comes first."""
         async with self._updated:
             await self._updated.wait()
 
-    def finalized_time(self) -> int:
-        """Return the timestamp of the latest block that no reorg can replace. Blocking."""
+    def is_final(self, time: int) -> bool:
+        """Return whether no reorg can change the chain up to a time, and the history has all of that. Blocking."""
+        if time <= self._final_time:
+            return True
+        final_time = self._finalized_time()
+        if time > final_time:
+            return False
+        self._history.refresh()  # a poll may lack the newest events, and a ballot on other inputs would be slashed
+        self._final_time = final_time
+        return True
+
+    def _finalized_time(self) -> int:
         depth = finality_depth(self.client.deployment.chain_id)
         if not depth:
             return self.now
-        eth = self.client.rpc.w3.eth
-        final = max(self.client.deployment.block, eth.block_number - depth)
-        return min(self.now, eth.get_block(final)["timestamp"])
+        head, final_time = self._final_at_head
+        if head != self._history.head:
+            head = self._history.head
+            final = max(self.client.deployment.block, head - depth)
+            final_time = self.client.rpc.w3.eth.get_block(final)["timestamp"]
+            self._final_at_head = (head, final_time)
+        return min(self.now, final_time)
 
     async def until_time(self, timestamp: int) -> None:
         """Wait until chain time has reached `timestamp`."""
@@ -110,4 +127,4 @@ class Watch:
             except beacon.SeedUnavailableError:
                 if time.monotonic() > deadline:
                     raise
-            await asyncio.sleep(poll_seconds(self.client.deployment.chain_id, POLL_SECONDS))
+            await asyncio.sleep(SEED_RETRY_SECONDS)

@@ -1,4 +1,4 @@
-"""Confirmation depths and polling intervals by chain ID."""
+"""Confirmation depths, and how often a pending transaction is looked for, by chain ID."""
 
 # Development chains have a single block producer.
 LOCAL_CHAINS = frozenset({1337, 31337})

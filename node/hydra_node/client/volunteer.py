@@ -223,6 +223,7 @@ class Volunteer:
         from hydra_node.daemon.duties import DutyList
 
         session = self._session
+        session.reader.history.refresh()
         pending = DutyList(WalletNode(session).folder, session.reader, session.address).pending()
         return [f"{duty.role} of job {duty.job}" for duty in pending]
 

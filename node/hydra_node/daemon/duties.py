@@ -17,10 +17,10 @@ from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
@@ -37,7 +37,7 @@ from hydra_node.system.filesystem import private_directory
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS = 2.0
+TICK_SECONDS = 2.0  # between looks at the other processes and at the duties that wait to be retried
 MAX_BACKOFF_SECONDS = 3600.0
 MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
@@ -75,10 +75,9 @@ class DutyList:
         return self._folder / "duties" / f"{network}-{self._account}"
 
     def pending(self) -> list[Duty]:
-        """Return the unfinished duties. Blocking."""
+        """Return the unfinished duties, as of the history's last refresh or poll. Blocking."""
         history = self._client.history
         account = self._account
-        history.refresh()
         left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
         joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
         commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
@@ -119,6 +118,7 @@ class Duties:
         self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
         self._list = DutyList(host.directory, client, account)
+        self._updates = client.poller.subscribe()
         self._sweep_at = 0.0
         self._tasks = TaskOwner()
         self._tracked: set[int] = set()
@@ -126,11 +126,11 @@ class Duties:
         self.delayed_at = 0.0
 
     async def run(self, on_idle: Callable[[], None] = lambda: None) -> None:
-        """Poll the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
+        """Follow the chain and start each due duty, until canceled. Calls `on_idle` whenever `is_finished` holds."""
         running: dict[Duty, asyncio.Task[None]] = {}
         try:
             while True:
-                await asyncio.sleep(POLL_SECONDS)
+                await asyncio.sleep(TICK_SECONDS)
                 running = {duty: task for duty, task in running.items() if not task.done()}
                 for duty in await self._poll():
                     if duty not in running:
@@ -143,8 +143,14 @@ class Duties:
     async def _poll(self) -> list[Duty]:
         """Return the duties that are due, and that are not left to another process."""
         try:
+            if not await self._updates.next(Pace.IDLE, tick=TICK_SECONDS) and self.delayed_at:
+                return []
             expects_more = await asyncio.to_thread(self._expects_more)  # first, or a duty could slip between the two
             pending = await asyncio.to_thread(self._list.pending)
+            if not self.idle and not expects_more and self._are_hopeless(pending):
+                # The node may exit now, so it must know of a commitment that a command has made since the last poll.
+                await asyncio.to_thread(self._client.history.refresh)
+                pending = await asyncio.to_thread(self._list.pending)
             if time.monotonic() >= self._sweep_at:
                 self._sweep_at = time.monotonic() + SWEEP_SECONDS
                 await asyncio.to_thread(disk.unpin_inputs, self._host.store, self._is_unused)
@@ -153,11 +159,14 @@ class Duties:
             self.delayed_at = self.delayed_at or time.monotonic()
             return []
         self.delayed_at = 0.0
-        self.idle = not expects_more and all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+        self.idle = not expects_more and self._are_hopeless(pending)
         attended = self._attended()
         due = [duty for duty in pending if self._retry_at.get(duty, 0) <= time.monotonic()]
         # A process attends to one submission, but the wallet may have made others to the same campaign.
         return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
+
+    def _are_hopeless(self, pending: list[Duty]) -> bool:
+        return all(self._failures[duty] >= MAX_FAILURES for duty in pending)
 
     def _expects_more(self) -> bool:
         """Return whether a command or a pending transaction may yet add a duty, such as a reveal that saves a bond."""
@@ -177,7 +186,15 @@ class Duties:
 
     def _is_unused(self, job: int) -> bool:
         """Return whether a trainer fetched a job's inputs, but then did not join it or left before it began."""
-        return job not in self._attended() and not any(self._client.training.trainer(job, self._account).peer_key)
+        return job not in self._attended() and not self._has_joined(job)
+
+    def _has_joined(self, job: int) -> bool:
+        history = self._client.history
+        joined = history.latest(TrainerJoined, job_id=job, trainer=self._account)
+        left = history.latest(TrainerLeft, job_id=job, trainer=self._account)
+        if joined and (left is None or left.position() < joined.position()):
+            return True
+        return any(self._client.training.trainer(job, self._account).peer_key)
 
     async def _attempt(self, duty: Duty) -> None:
         ended = lifecycle.job_state(self._client.history, duty.job).ended_at
@@ -196,7 +213,7 @@ class Duties:
             log.warning("job %d: %s", duty.job, error)
             if ended or isinstance(error, TokenRefusedError):
                 self._failures[duty] += 1
-            backoff = POLL_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
+            backoff = TICK_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
             self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
 
     async def _serve(self, duty: Duty) -> None:
@@ -214,7 +231,7 @@ class Duties:
         elif duty.role is Involvement.TRAINER:
             await self._claim(duty.job)
         # Validators advance a job, so only its expiry is left to this wallet.
-        if await asyncio.to_thread(chain_time, client.rpc) > (job.expiry if job.started_at else job.form_by):
+        if client.history.now > (job.expiry if job.started_at else job.form_by):
             await asyncio.to_thread(lifecycle.advance, client, duty.job)
 
     async def _track(self, job: int) -> None:

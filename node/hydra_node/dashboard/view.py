@@ -10,7 +10,6 @@ from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import Projection, projection_of
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.roles.sponsor.jobs.evaluate import records
 from hydra_node.roles.sponsor.jobs.evaluate.results import Outcome
@@ -67,12 +66,12 @@ class Watcher:
     def poll(self, *, overview: bool) -> ChainView:
         """Read the chain for the overview or for one job's page. Blocking, and not thread-safe."""
         client = self._client
-        client.history.refresh()
+        client.history.poll()
         return ChainView(
             chain_id=client.rpc.chain_id,
             training_registry=client.training.address,
             currency=client.currency,
-            now=chain_time(client.rpc),
+            now=client.history.now,
             history=client.history,
             projection=projection_of(client.history),
             load=self._listed.load if overview else self._viewed.load,

@@ -91,7 +91,9 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
             await eventually(lambda: not unpaid.host.store.pins(), "the deletion by a validator without a fee", 60)
             skip_time(member, (lifecycle.RETENTION_DAYS - 1) * retention.DAY_SECONDS)
             await services.watch.until_time(chain_time(member.rpc))
-            await asyncio.to_thread(retention._delete_expired, services)
+            for _ in range(2):  # a deletion that had begun would have ended
+                await services.watch.next_update()
+            assert not retention._has_expired(services, job_id)
             assert store.has(dataset) and store.has(model)
             skip_time(member, 2 * retention.DAY_SECONDS)
             await eventually(lambda: not (store.has(dataset) or store.has(model)), "the deletion", 60)

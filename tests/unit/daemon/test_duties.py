@@ -20,17 +20,18 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError
 from hydra_node.session.registry import Rank, register
-from tests.support.events import make_event
+from tests.support.events import fast_poller, make_event
 from tests.unit.daemon.test_sharing import eventually
 
 
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     """A devnet on which the wallet has sponsored campaign 7, which has ended."""
-    monkeypatch.setattr(module, "POLL_SECONDS", 0.01)
+    monkeypatch.setattr(module, "TICK_SECONDS", 0.01)
     monkeypatch.setattr(module, "chain_name", lambda _rpc: "devnet")
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
+    client.poller = fast_poller(client.history.refresh)
     client.history.find = lambda kind, **_: [make_event(kind, job_id=7)] if kind == JobOpened else []
     return client
 

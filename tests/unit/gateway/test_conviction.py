@@ -72,7 +72,7 @@ def gateway(history: History, ledger: PayoutBook, monkeypatch: pytest.MonkeyPatc
         return {EVE.signer}
 
     monkeypatch.setattr(payouts, "trace", trace)
-    monkeypatch.setattr(payouts, "chain_time", lambda _: 2)
+    history.now = 2
     monkeypatch.setattr(payouts, "claim", MagicMock())
     monkeypatch.setattr(payouts, "settlements", MagicMock(read=lambda *_: MagicMock(steps=1)))
     monkeypatch.setattr(payouts.Payouts, "keep_inputs", lambda *_: SimpleNamespace(job_id=JOB))
@@ -131,7 +131,7 @@ def test_a_repeated_last_step_is_paid_once(
 
 
 def test_a_lost_stake_is_not_replaced_with_the_browsers_money(ledger: PayoutBook, gateway: payouts.Payouts) -> None:
-    client = MagicMock()
+    client = MagicMock(history=FakeHistory())
     client.token.balance_of.return_value = 200
     client.stakes.account_of.return_value = SimpleNamespace(active=5, allocated=0)
     options = TrainerOptions(Path(), stake=150, follow=True, owed=gateway.owed)

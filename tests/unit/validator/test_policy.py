@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, PayoutSuspended, VoteOpened
+from hydra_node.chain.bindings.events import BallotRevealed, PayoutSuspended, VoteOpened
 from hydra_validator.committee import funds
 from hydra_validator.committee.judge import Opinion, UnsuitableJobError
 from hydra_validator.committee.policy import Policy, StakeCover, stake_cover
@@ -28,17 +28,16 @@ def test_only_the_default_budget_stretches_and_only_for_a_result_that_may_be_fal
     assert not Policy(HYDRA_TOKEN, appeal_budget=999).affords_appeal(Opinion.FALSE, fee=1000, stake=100, spent=0)
 
 
-def test_only_the_latest_job_and_a_suspended_payout_collect_after_a_restart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_suspended_payout_is_finished_before_the_fees_are_collected(monkeypatch: pytest.MonkeyPatch) -> None:
     history = FakeHistory(
         make_event(VoteOpened, job_id=2, vote_id=9),
         make_event(BallotRevealed, vote_id=9, validator="me"),
         make_event(PayoutSuspended, vote_id=9),
-        *(make_event(JobEnded, job_id=job) for job in (3, 2, 1)),
     )
     client = MagicMock(history=history, address="me")
     client.settlements.unpaid.side_effect = [1, 0]
     monkeypatch.setattr("hydra_node.chain.contracts.actions.collect", lambda _: 5)
-    assert [funds.collect_fees(client, job) for job in (1, 2, 3)] == [5, 5, 0]
+    assert [funds.collect_fees(client, job) for job in (1, 2)] == [5, 5]
     client.settlements.continue_payout.assert_called_once_with(9)
 
 

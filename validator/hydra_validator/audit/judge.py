@@ -9,7 +9,7 @@ from functools import partial
 
 from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Ballot, Result
-from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.lifecycle import job_state, training_terms
 from hydra_node.compute.engine.attachments import execution_hash
 from hydra_node.compute.engine.profiler import InsufficientMemoryError
 from hydra_node.compute.inputs import input_bytes
@@ -254,7 +254,7 @@ class TrainingJudge(Judge):
     async def _load(self) -> Workbench:
         def load() -> Workbench:
             spec = workbench.checked_spec(self.services, self.job_id)
-            terms = self._client.training.terms(self.job_id)
+            terms = training_terms(self._client.history, self.job_id)
             window = job_state(self._client.history, self.job_id).window
             return Workbench(self.services, self.job_id, spec, terms, window)
 

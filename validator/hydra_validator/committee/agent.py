@@ -43,7 +43,6 @@ MARGIN = 0.1  # of a phase, left for the transaction
 CHECK_SHARE = 1 / 2  # of a window: the time in which an honest result can be checked
 MAX_REASON_BYTES = 256
 _CANCELED = 0  # as a deadline: it has always passed, so work that the chain no longer needs stops at once
-_ROUND_POLL_SECONDS = 60  # a reorg can bring a round forward
 # Estimates are too low for the transaction that happens to complete a quorum. Unused gas is refunded.
 _GAS = 700_000
 _GAS_PER_REPORT_BYTE = 50
@@ -76,7 +75,8 @@ class JobAgent:
         self._compute_seconds: float | None = None
         self._checks: dict[int, Opinion] = {}  # by vote
         self._weights: dict[int, int] = {}  # by jury vote
-        self._ask_for_round_at = 0
+        self._round_due: tuple[object, int] | None = None  # the events that it follows from, and a chain time
+        self._asked_at: dict[str, int] = {}  # the head at which each question was last put to the chain
         self._notified: set[str] = set()
         self._key_prefix = f"ballot-{self._client.deployment.fingerprint}-{self._job_id}-"
 
@@ -95,6 +95,7 @@ class JobAgent:
                     # Contracts cannot act by themselves when a time has come.
                     self._repeat(self._relay_seed),
                     self._repeat(self._advance),
+                    self._set_pace(),
                 ):
                     await self._watch.until(self._has_ended)
                 self._notify_outcomes()
@@ -105,6 +106,38 @@ class JobAgent:
             await housekeeping
         if is_current:
             release_freed_memory()  # or an idle validator would keep the size of its largest job
+
+    async def _set_pace(self) -> None:
+        try:
+            while True:
+                if self._is_urgent():
+                    self._watch.urgent.add(self._job_id)
+                else:
+                    self._watch.urgent.discard(self._job_id)
+                await self._watch.next_update()
+        finally:
+            self._watch.urgent.discard(self._job_id)
+
+    def _is_urgent(self) -> bool:
+        """Return whether this validator has or may soon get a seat or a vote, or has yet to check a result."""
+        job = self._job
+        if job.ended_at:
+            return False
+        if not job.started_at or self._watch.is_member(self._job_id):
+            return True
+        match self._stage():
+            case events.VoteOpened() as opened:
+                return bool(opened.vote.snapshot)  # a jury's
+            case events.ResultProposed() as proposed:
+                check = self._checks.get(proposed.vote_id)
+                return check is None or check.warrants_appeal
+        return False
+
+    def _is_first_time(self, question: str) -> bool:
+        """Return whether a question is new at this head. The chain's answer cannot change before the next block."""
+        is_new = self._asked_at.get(question) != self._history.head
+        self._asked_at[question] = self._history.head
+        return is_new
 
     async def _follow(self) -> None:
         if self._job.started_at and self._watch.is_member(self._job_id):
@@ -222,13 +255,11 @@ class JobAgent:
             await self._send(self._client.settlements, "openRound", self._job_id, number, gas=4 * _GAS)
 
     async def _is_round_due(self) -> bool:
-        """Ask the chain at most once a minute until the time that it has named. Hosted endpoints count requests."""
-        now = self._watch.now
-        if now < self._ask_for_round_at:
-            return False
-        due = await self._call_job_view(self._client.settlements.next_round_at)
-        self._ask_for_round_at = min(due, now + _ROUND_POLL_SECONDS)
-        return now >= due
+        """Ask the chain for the time of the next round only after an event that can change it."""
+        basis = [self._history.latest(kind, job_id=self._job_id) for kind in (events.JobUpdated, events.RoundOpened)]
+        if self._round_due is None or self._round_due[0] != basis:
+            self._round_due = (basis, await self._call_job_view(self._client.settlements.next_round_at))
+        return self._watch.now >= self._round_due[1]
 
     async def _vote(self, opened: events.VoteOpened) -> None:
         """Do what the vote's phase asks: report which inputs are available, commit to a ballot, or reveal it."""
@@ -260,7 +291,7 @@ class JobAgent:
         return self._weights[vote_id] > 0
 
     async def _is_final(self, time: int) -> bool:
-        return await self._watch.call(self._watch.finalized_time) >= time
+        return await self._watch.call(self._watch.is_final, time)
 
     async def _report_holdings(self, opened: events.VoteOpened) -> None:
         vote = opened.vote
@@ -407,21 +438,15 @@ class JobAgent:
         requests = self._find(events.DrawRequested)
         if self._job.ended_at or len(requests) == len(self._find(events.CommitteeDrawn)):
             return
-        if await self._watch.call(beacon.awaits_relay, self._client, requests[-1]):
+        if self._is_first_time("seed") and await self._watch.call(beacon.awaits_relay, self._client, requests[-1]):
             await self._watch.until_time(await self._watch.call(beacon.seed_time, self._client, requests[-1]))
             await self._stagger()
             await self._watch.call(beacon.relay, self._client, requests[-1])
 
     async def _advance(self) -> None:
-        job = self._job
-        stage = self._stage()
-        if stage is None:
-            due = job.work_end if job.started_at else 0
-        elif isinstance(stage, events.ResultProposed):
-            due = stage.appeal_end
-        else:
-            due = schedule(self._history, stage).reveal_end
-        if self._watch.now >= min(due, job.expiry) and await self._call_job_view(self._client.settlements.is_due):
+        if not lifecycle.may_be_due(self._history, self._job_id, self._watch.now) or not self._is_first_time("due"):
+            return
+        if await self._call_job_view(self._client.settlements.is_due):
             await self._stagger()
             await self._watch.call(lifecycle.advance, self._client, self._job_id)
 
@@ -467,6 +492,7 @@ class JobAgent:
                 return await work()
             except Exception as error:  # noqa: BLE001  reported and retried
                 on_error(error)
+                self._asked_at.clear()
                 _log.debug("job %d failed", self._job_id, exc_info=True)
                 self._notify(Notice(f"retrying after {type(error).__name__}: {error}", ValidatorTopic.RETRYING))
             await asyncio.sleep(pause)
@@ -492,14 +518,15 @@ class JobAgent:
 
     async def _send(self, contract: Contract, function: str, *args: Any, gas: int = _GAS) -> bool:
         """Send a call, and return False if the chain has moved on."""
+        is_sent = True
         try:
             await self._watch.call(self._client.send, contract.call(function, *args, gas=gas))
         except RevertedError as error:
             if error.error_name not in _SUPERSEDED:
                 raise
-            return False
-        await self._watch.call(self._history.refresh)
-        return True
+            is_sent = False
+        await self._watch.call(self._history.refresh)  # in either case, or the next pass would try the same
+        return is_sent
 
     async def _call_job_view(self, view: Callable[..., T], *args: Any) -> T:
         return await self._watch.call(view, self._job_id, *args)

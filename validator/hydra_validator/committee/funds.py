@@ -5,7 +5,6 @@ import math
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import (
     BallotRevealed,
-    JobEnded,
     LeaseChanged,
     PayoutSuspended,
     Slashed,
@@ -145,14 +144,10 @@ def _limit_weights(client: ChainClient) -> None:
 
 def collect_fees(client: ChainClient, job_id: int) -> int:
     """Finish crediting a job's voters, then collect all that the escrow owes, and return that in wei. Blocking."""
-    # Earlier jobs leave it to the latest, or each restart would cost a request for every job in history.
-    last_ended = client.history.latest(JobEnded, final=True)
-    is_due = last_ended is not None and last_ended.job_id == job_id
     for vote in client.history.find(VoteOpened, job_id=job_id):
         was_suspended = client.history.find(PayoutSuspended, vote_id=vote.vote_id)  # a jury may exceed one transaction
         has_voted = client.history.find(BallotRevealed, vote_id=vote.vote_id, validator=client.address)
         if was_suspended and has_voted:
-            is_due = True
             while client.settlements.unpaid(vote.vote_id):
                 client.settlements.continue_payout(vote.vote_id)
-    return actions.collect(client) if is_due else 0
+    return actions.collect(client)

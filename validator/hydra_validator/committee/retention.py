@@ -7,10 +7,11 @@ for the retention period if the job has paid this validator, and otherwise until
 import asyncio
 import contextlib
 import re
-from functools import cache, partial
+from collections.abc import Collection
+from functools import partial
 from pathlib import Path
 
-from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, RoundSettled, VoteOpened
+from hydra_node.chain.bindings.events import BallotRevealed, JobEnded, JobOpened, RoundSettled, VoteOpened
 from hydra_node.chain.contracts.lifecycle import job_state, retained_until
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
@@ -22,6 +23,7 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
 from hydra_node.system import filesystem
+from hydra_validator.committee.agenda import Agenda
 from hydra_validator.committee.judge import Services, UnsuitableJobError
 from hydra_validator.committee.resources import free_disk
 from hydra_validator.events import ModelKept, ValidatorTopic
@@ -88,24 +90,30 @@ async def fetch_results(services: Services) -> None:
     It has computed most of them itself, but it may have missed the last vote or have been outvoted.
     """
     watch = services.watch
-    history = watch.client.history
-    seen: set[JobEnded] = set()
-    retry_at: dict[int, int] = {}
+    await watch.until_time(1)
+    agenda = await watch.call(Agenda.load, services, "fetch")
     while True:
-        await watch.next_update()
-        ended = history.latest(JobEnded, final=True)
-        while ended and ended not in seen:  # back to where the last poll began
-            seen.add(ended)
-            retry_at[ended.job_id] = 0
-            ended = history.latest(JobEnded, before=ended)
-        for job_id in [job_id for job_id, time in retry_at.items() if time <= watch.now]:
-            del retry_at[job_id]
+        for job_id in _ended(services, agenda):
             try:
                 if not _has_expired(services, job_id):
                     await _fetch_result(services, job_id)
+                agenda.finish(job_id)
             except (HydraError, OSError) as error:
-                retry_at[job_id] = watch.now + RETRY_SECONDS
+                agenda.postpone(job_id, watch.now + RETRY_SECONDS)
                 services.report_job(job_id, Notice(str(error), ValidatorTopic.RESULT_NOT_KEPT))
+        await watch.next_update()
+
+
+def _ended(services: Services, agenda: Agenda) -> list[int]:
+    """Return the due jobs that no reorg can revive, and drop those whose opening a reorg has removed."""
+    watch = services.watch
+    ended = []
+    for job_id in agenda.due(watch.now):
+        if watch.find(JobEnded, job_id=job_id, final=True):
+            ended.append(job_id)
+        elif not watch.find(JobOpened, job_id=job_id):
+            agenda.finish(job_id)
+    return ended
 
 
 async def _fetch_result(services: Services, job_id: int) -> None:
@@ -123,49 +131,57 @@ async def _fetch_result(services: Services, job_id: int) -> None:
 
 
 async def delete_expired(services: Services) -> None:
-    """Delete expired data daily and whenever a job ends, until canceled."""
+    """Delete each job's data when it expires, until canceled."""
     watch = services.watch
-    checked = None
+    await watch.until_time(1)
+    agenda = await watch.call(Agenda.load, services, "delete")
     while True:
+        now = watch.now
+        expiries = {job_id: _expiry(services, job_id) for job_id in _ended(services, agenda)}
+        expired = {job_id for job_id, time in expiries.items() if time < now}
+        for job_id, time in expiries.items():
+            agenda.postpone(job_id, now + DAY_SECONDS if job_id in expired else time + 1)
+        try:
+            if expired:
+                await asyncio.to_thread(_delete, services, expired)
+        except (HydraError, OSError) as error:
+            text = f"cannot delete expired data; retrying tomorrow: {error}"
+            services.report(Notice(text, ValidatorTopic.CLEANUP_FAILED))
+        else:
+            # Each is looked at again a day later, since a download may still have been under way.
+            for job_id in expired:
+                if now > expiries[job_id] + DAY_SECONDS:
+                    agenda.finish(job_id)
         await watch.next_update()
-        current = (watch.client.history.latest(JobEnded, final=True), watch.now // DAY_SECONDS)
-        if current != checked:
-            checked = current
-            try:
-                await asyncio.to_thread(_delete_expired, services)
-            except (HydraError, OSError) as error:
-                services.report(
-                    Notice(f"cannot delete expired data; retrying tomorrow: {error}", ValidatorTopic.CLEANUP_FAILED)
-                )
 
 
-def _delete_expired(services: Services) -> None:
-    expired = cache(partial(_has_expired, services))
-
+def _delete(services: Services, expired: Collection[int]) -> None:
     def matches(tag: str) -> bool:
         # Rewards can be claimed at any time, which needs the final document. It is a single block.
         found = _TAG.fullmatch(tag)
-        return bool(found and expired(int(found[1])) and found[2] != _final_document(services, int(found[1])))
+        return bool(found and int(found[1]) in expired and found[2] != _final_document(services, int(found[1])))
 
     tags.discard(services.host.store, matches)
     for record in services.keys.ring.all():
         # If the operator has pinned the payload, as its contributor or sponsor, it needs the keys too.
-        if expired(record.job) and not services.host.store.has(record.payload):
+        if record.job in expired and not services.host.store.has(record.payload):
             services.keys.ring.forget(record.payload, record.job)
 
 
 def _has_expired(services: Services, job_id: int) -> bool:
-    """Return whether a job has ended, and its retention period is over or this validator had no part in its fee."""
+    return services.watch.now > _expiry(services, job_id)
+
+
+def _expiry(services: Services, job_id: int) -> int:
+    """Return the last chain time at which an ended job's data is kept, which has passed unless it paid a fee here."""
     watch = services.watch
-    me = services.watch.client.address
+    history = watch.client.history
+    me = watch.client.address
     find = partial(watch.find, job_id=job_id)
-    # Deleting cannot be undone, so it waits until no reorg can revive the job.
-    if not find(JobEnded, final=True):
-        return False
     voted = any(watch.find(BallotRevealed, vote_id=each.vote_id, validator=me) for each in find(VoteOpened))
-    until = retained_until(watch.client.history, job_id) or 0
     was_paid = find(RoundSettled) and (watch.is_member(job_id) or voted)
-    return not was_paid or watch.now > until
+    until = retained_until(history, job_id) if was_paid else None
+    return until or job_state(history, job_id).ended_at - 1
 
 
 def _final_document(services: Services, job_id: int) -> str:

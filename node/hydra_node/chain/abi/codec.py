@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping, Sequence
-from functools import cache
+from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any
 
 from eth_abi.abi import encode, is_encodable
@@ -18,6 +18,8 @@ from hydra_node.errors import HydraError
 
 if TYPE_CHECKING:
     from web3 import Web3
+
+_checksummed = lru_cache(4096)(to_checksum_address)  # it takes longer than decoding the rest of an event
 
 
 @cache
@@ -79,7 +81,7 @@ def from_abi(param: Any, value: Any) -> Any:
         fields = [from_abi(each, field) for each, field in zip(param["components"], values, strict=True)]
         struct = getattr(structs, type_name(param), None)
         return tuple(fields) if struct is None else struct(*fields)
-    if param["type"] == "address" and value.islower():  # revert arguments are not checksummed yet
-        return to_checksum_address(value)
+    if param["type"] == "address" and value.islower():  # those of logs and reverts are not checksummed yet
+        return _checksummed(value)
     enum = ENUMS.get(type_name(param))
     return enum(value) if enum and value in enum.__members__.values() else value

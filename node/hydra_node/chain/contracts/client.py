@@ -1,6 +1,7 @@
 """`ChainClient`, the entry point to all contracts of a deployment."""
 
 import hashlib
+import threading
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
@@ -23,7 +24,9 @@ from hydra_node.chain.contracts.generated import (
     Voting,
 )
 from hydra_node.chain.contracts.plan import Parameters, Profile, parse_values
+from hydra_node.chain.contracts.poller import Poller, intervals_of
 from hydra_node.chain.deployment import Deployment, chain_name
+from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
@@ -56,6 +59,9 @@ class ChainClient:
         state_dir: Directory for the event store. Events stay in memory without one.
         with_transfers: Whether the events include all of the token's transfers, which only a devnet's books need. A
             widely used token has millions.
+
+    Attributes:
+        poller: Keeps `history` current for the tasks that wait for it.
     """
 
     def __init__(
@@ -69,11 +75,16 @@ class ChainClient:
     ) -> None:
         self.rpc = rpc
         self._state_dir = state_dir
+        self._history: EventStore | None = None
+        self._opening = threading.Lock()
         self.deployment = deployment
         self.events = EventLog(rpc, deployment, with_transfers=with_transfers)
         self.sender = sender
         self.drand_relays: Sequence[str] = ()  # the public ones
+        intervals = intervals_of(deployment, is_hosted=rpc.host_key is not None)
+        self.poller = Poller(self._poll, intervals)
         if sender is not None:
+            sender.tracker.on_mined = self.poller.wake
             sender.tracker.decoder = LogDecoder(rpc, deployment.addresses)
 
     @property
@@ -103,14 +114,23 @@ class ChainClient:
         """
         return require_sender(self.sender, "signing").wallet.sign_message(message)
 
-    @cached_property
+    @property
     def history(self) -> EventStore:
-        """The deployment's event store, current as of its last `refresh`."""
+        """The deployment's event store, current as of its last `refresh` or the last poll."""
+        with self._opening:  # if two threads opened one each, the poller would update only one of them
+            if self._history is None:
+                self._history = self._open_history()
+            return self._history
+
+    def _open_history(self) -> EventStore:
         path = None
         if self._state_dir is not None:
             name = f"{chain_name(self.rpc)}-{self.deployment.fingerprint}.sqlite"
             path = self._state_dir / "events" / name
         return EventStore(self.events, path, finality=finality_depth(self.rpc.chain_id), may_lag=not self.rpc.is_local)
+
+    def _poll(self) -> None:
+        self.history.poll()
 
     @cached_property
     def currency(self) -> Currency:
@@ -121,6 +141,11 @@ class ChainClient:
     def ceilings(self) -> Ceilings:
         """The size of the largest job that the deployment's validators accept, read once."""
         return Ceilings.of(self.escrow.limits())
+
+    @cached_property
+    def min_stakes(self) -> dict[Role, int]:
+        """The least stake of each role in wei, read once."""
+        return {Role.TRAINER: self.training.min_trainer_stake(), Role.VALIDATOR: self.stakes.min_validator_stake()}
 
     @cached_property
     def token(self) -> HydraToken:

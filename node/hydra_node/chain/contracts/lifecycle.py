@@ -7,18 +7,25 @@ from typing import TypeVar
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.base import E
-from hydra_node.chain.bindings.events import Declined, JobOpened, JobUpdated, RoundSettled
-from hydra_node.chain.bindings.structs import Job
+from hydra_node.chain.bindings.events import (
+    CommitteeDrawn,
+    Declined,
+    DrawRequested,
+    JobOpened,
+    JobUpdated,
+    RoundSettled,
+    TrainingOpened,
+)
+from hydra_node.chain.bindings.structs import Job, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import Projection, projection_of
+from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of_job
 from hydra_node.chain.enums import Kind, Stage, State
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.finality import poll_seconds
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.chain.tx.transactions import UnconfirmedRevertError
 from hydra_node.errors import HydraError
 
-POLL_SECONDS = 0.4
 ADVANCE_SECONDS = 10.0  # validators normally advance a job first, and pay the gas
 RETENTION_DAYS = 30
 """How long validators keep a job's inputs and its model or accepted data after it has ended."""
@@ -43,12 +50,46 @@ def job_state(history: EventStore, job_id: int) -> Job:
     return _latest(history, JobUpdated, job_id).job
 
 
+def training_terms(history: EventStore, job_id: int) -> TrainingTerms:
+    """Return what `TrainingRegistry.terms` would, without a request. Raises HydraError."""
+    return _latest(history, TrainingOpened, job_id).terms
+
+
 def retained_until(history: EventStore, job_id: int) -> int | None:
     """Return the chain time at which validators delete a job's data, or None until it ends. Raises HydraError."""
     ended_at = job_state(history, job_id).ended_at
     if not ended_at:
         return None
     return ended_at + (RETENTION_DAYS * 86_400 if history.find(RoundSettled, job_id=job_id) else 0)
+
+
+def may_be_due(history: EventStore, job_id: int, now: int) -> bool:
+    """Return whether `Settlements.isDue` can be true at a chain time, so that it is worth a request."""
+    job = job_state(history, job_id)
+    if job.ended_at:
+        return False
+    if job.state == State.FORMING:
+        return now >= job.form_by or not _awaits_answers(history, job_id, now)
+    state = projection_of_job(history, job_id)
+    current = state.rounds.get(job_id, RoundSummary())
+    if current.stage == Stage.VOTING:
+        due = state.vote_ends[current.vote_id]
+    elif current.stage == Stage.APPEALABLE:
+        due = current.appeal_end
+    else:
+        due = job.work_end
+    return now >= min(due, job.expiry)
+
+
+def _awaits_answers(history: EventStore, job_id: int, now: int) -> bool:
+    """Return whether a committee is drawn, and can still reach its quorum."""
+    drawn = history.latest(CommitteeDrawn, job_id=job_id)
+    if drawn is None or drawn.committee.draw != len(history.find(DrawRequested, job_id=job_id)):
+        return False
+    committee = drawn.committee
+    declined = {event.validator for event in history.find(Declined, job_id=job_id, draw=committee.draw)}
+    tickets = sum(holder not in declined for holder in drawn.holders)
+    return tickets >= committee.quorum and now < committee.deadline
 
 
 def advance(client: ChainClient, job_id: int) -> bool:
@@ -76,8 +117,11 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
     clock = asyncio.get_running_loop().time
     checked = clock()
     was_due = False
+    updates = client.poller.subscribe()
     while True:
-        await asyncio.to_thread(client.history.refresh)
+        await updates.next(Pace.WORKING)
+        if not client.history.latest(JobUpdated, job_id=job_id):  # it may be newer than the last poll
+            await asyncio.to_thread(client.history.refresh)
         job = job_state(client.history, job_id)
         found = probe(job)
         if found:
@@ -88,8 +132,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
             if was_due:
                 await asyncio.to_thread(advance, client, job_id)
             checked = clock()
-            was_due = await asyncio.to_thread(client.settlements.is_due, job_id)
-        await asyncio.sleep(poll_seconds(client.deployment.chain_id, POLL_SECONDS))
+            was_due = may_be_due(client.history, job_id, client.history.now)
 
 
 def end_reason(history: EventStore, job_id: int) -> str:
@@ -154,12 +197,18 @@ def display_name(kind: Kind, number: int, title: str = "") -> str:
 def current_phase(client: ChainClient, number: int) -> Phase:
     """Return a job's phase at the latest block. Blocking. Raises HydraError."""
     client.history.refresh()
-    opening(client.history, number)
-    return phase_of(projection_of(client.history), chain_time(client.rpc), number)
+    return last_phase(client.history, number)
+
+
+def last_phase(history: EventStore, number: int) -> Phase:
+    """Return a job's phase as of the last refresh or poll, without a request. Raises HydraError."""
+    now = history.now
+    opening(history, number)
+    return phase_of(projection_of_job(history, number), now, number)
 
 
 def phase_of(projection: Projection, now: int, number: int) -> Phase:
-    """Return a job's phase at chain time `now`, given the projection of all events."""
+    """Return a job's phase at chain time `now`, given a projection that includes it."""
     job = projection.jobs[number]
     if job.ended_at:
         unsettled = "canceled" if job.canceled_at else "ended without a result"

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.base import ContractEvent
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, Result, TrainingTerms
 from hydra_node.chain.enums import Review, Role, Stage, SubmissionState
 from hydra_node.chain.events.index import Fold
@@ -60,6 +60,14 @@ def projection_of(history: EventStore) -> Projection:
     return history.fold(_PROJECTION)
 
 
+def projection_of_job(history: EventStore, job_id: int) -> Projection:
+    """Return the part of `projection_of` that concerns one job, without reading the events of the others."""
+    state = history.fold(_JOB_PROJECTION, job_id=job_id)
+    vote_id = state.rounds.get(job_id, RoundSummary()).vote_id
+    rescheduled = history.latest(events.VoteRescheduled, vote_id=vote_id)  # which does not name its job
+    return replace(state, vote_ends=state.vote_ends | {vote_id: rescheduled.reveal_end}) if rescheduled else state
+
+
 def _project(previous: Projection, new: Sequence[ContractEvent]) -> Projection:
     state = Projection(*(getattr(previous, each.name).copy() for each in fields(Projection)))
     for event in new:
@@ -87,6 +95,7 @@ _PROJECTION = Fold(
     Projection(),
     _project,
 )
+_JOB_PROJECTION = replace(_PROJECTION, kinds=tuple(each for each in _PROJECTION.kinds if issubclass(each, JobEvent)))
 
 
 def _job(state: Projection, event: ContractEvent) -> None:
@@ -140,22 +149,7 @@ def _round(state: Projection, event: ContractEvent) -> None:
 
 def running_jobs(history: EventStore) -> Mapping[int, events.JobOpened]:
     """Return the opening of each campaign and training job that has not ended, by job ID, oldest first."""
-    return history.fold(_RUNNING_JOBS)
-
-
-def _track_jobs(
-    previous: dict[int, events.JobOpened], new: Sequence[events.JobOpened | events.JobEnded]
-) -> dict[int, events.JobOpened]:
-    running = previous.copy()
-    for event in new:
-        if isinstance(event, events.JobOpened):
-            running[event.job_id] = event
-        else:
-            running.pop(event.job_id, None)
-    return running
-
-
-_RUNNING_JOBS: Fold[dict[int, events.JobOpened]] = Fold((events.JobOpened, events.JobEnded), {}, _track_jobs)
+    return {opened.job_id: opened for opened in history.unpaired(events.JobOpened, events.JobEnded)}
 
 
 def last_weight_changes(history: EventStore) -> Mapping[str, events.WeightChanged]:

@@ -1,4 +1,4 @@
-"""Events in memory, and the queries from which every role derives its view of the chain.
+"""A deployment's events, and the queries from which every role derives its view of the chain.
 
 Anybody can add events for gas alone, and they stay for ever. Code that runs at every poll or request must therefore
 not walk through them. It has three queries:
@@ -8,23 +8,35 @@ not walk through them. It has three queries:
 - `fold` continues from a state that it has saved, with only the events that have come since.
 
 A reorg replaces a suffix of the events, and drops the saved states that depend on it. No caller has to undo anything.
+
+Only the recent events are in memory. A query reads its older matches from the `Archive`, and caches them.
 """
 
+import heapq
+import sys
 import threading
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
+from itertools import islice
 from operator import attrgetter
 from typing import Any, Generic, TypeVar, cast
 
 from cachetools import LRUCache
 
-from hydra_node.chain.bindings.base import ContractEvent, E
+from hydra_node.chain.bindings.base import ContractEvent, E, JobEvent
+from hydra_node.chain.events.archive import Archive
 
 SAVED_STATES = 8
 """The states kept of each fold. A query or a reorg that reaches behind all of them folds from the start."""
+_REMEMBERED_EVENTS = 16_384  # in the archive's answers
+_FOLDED_AT_ONCE = 512
 
 S = TypeVar("S")
+J = TypeVar("J", bound=JobEvent)
+_Position = tuple[int, int, int]
+_START: _Position = (-1, 0, 0)
+_END: _Position = (sys.maxsize - 1, 0, 0)
 _Table = dict[tuple[Hashable, ...], list[int]]  # ascending offsets of events, by the values of some of their fields
 
 
@@ -47,27 +59,30 @@ class Fold(Generic[S]):
 
 
 class EventIndex:
-    """A deployment's events in chain order. Thread-safe, and no query waits for the network or the disk."""
+    """A deployment's events in chain order. Thread-safe, and no query waits for the network."""
 
     def __init__(self) -> None:
         self._index_lock = threading.RLock()  # reentrant, because a fold may query
-        self._events: list[ContractEvent] = []
+        self._archive: Archive | None = None
+        self._events: list[ContractEvent] = []  # those after the archive
         self._final_block = -1
+        self._changes = 0
         # By kind and field names. The first query that names a set of fields creates its table.
         self._tables: dict[type[ContractEvent], dict[tuple[str, ...], _Table]] = {}
-        # By query, and then by the offset of the last event that the state includes.
-        self._states: dict[Hashable, LRUCache[int, Any]] = {}
+        # By query, and then by the position of the last event that the state includes.
+        self._states: dict[Hashable, LRUCache[_Position, Any]] = {}
+        self._answers: LRUCache[tuple[object, ...], list[Any]] = LRUCache(_REMEMBERED_EVENTS, _weight)
 
     @property
-    def count(self) -> int:
-        """The number of events."""
-        with self._index_lock:
-            return len(self._events)
+    def changes(self) -> int:
+        """A number that grows whenever events are added or removed."""
+        return self._changes
 
     def all(self, first_block: int = 0) -> list[ContractEvent]:
         """Return all events from a block on. This is for reports, and too slow for a poll."""
         with self._index_lock:
-            return self._events[self._offset_of(first_block) :]
+            archived = self._archive.all(first_block) if self._archive else ()
+            return [*archived, *self._events[self._offset_of(first_block) :]]
 
     def find(self, kind: type[E], /, *, final: bool = False, **values: Hashable) -> list[E]:
         """Return the matching events in chain order: `history.find(JobOpened, job_id=3)`.
@@ -81,21 +96,34 @@ class EventIndex:
             TypeError: The event has no such field.
         """
         with self._index_lock:
-            offsets = _between(self._matches(kind, values), 0, self._end(None, final))
-            return cast(list[E], [self._events[offset] for offset in offsets])
+            end = self._end(None, final)
+            recent = self._recent(kind, values, _START, end)
+            query = ("find", kind, frozenset(values.items()))
+            archived = self._recall(query, lambda archive: list(archive.matching(kind, values, range(sys.maxsize))))
+            return cast(list[E], archived[: bisect_left(archived, end, key=ContractEvent.position)] + recent)
 
     def latest(
         self, kind: type[E], /, *, before: ContractEvent | None = None, final: bool = False, **values: Hashable
     ) -> E | None:
         """Return the last event that `find` would, or the last one `before` another event. None if there is none."""
         with self._index_lock:
-            offset = _last_below(self._matches(kind, values), self._end(before, final))
-            return None if offset < 0 else cast(E, self._events[offset])
+            return cast(E | None, self._latest(kind, values, self._end(before, final)))
+
+    def unpaired(self, opening: type[J], closing: type[JobEvent]) -> list[J]:
+        """Return the `opening` event of each job that has no `closing` event, in chain order."""
+        with self._index_lock:
+            archived = self._recall(("unpaired", opening, closing), lambda archive: archive.unpaired(opening, closing))
+            candidates = archived + self._recent(opening, {}, _START, _END)
+            return [each for each in candidates if not self._matches(closing, {"job_id": each.job_id})]
 
     def first_after(self, time: float) -> ContractEvent | None:
         """Return the first event later than a chain time in seconds, if any. As `before`, it selects that time."""
         with self._index_lock:
             offset = bisect_right(self._events, time, key=attrgetter("timestamp"))
+            if not offset:
+                (archived,) = self._recall(("after", time), lambda archive: [archive.first_after(time)]) or [None]
+                if archived:
+                    return cast(ContractEvent, archived)
             return self._events[offset] if offset < len(self._events) else None
 
     def fold(
@@ -120,26 +148,39 @@ class EventIndex:
             TypeError: An event has no such field.
         """
         with self._index_lock:
-            matches = [self._matches(kind, values) for kind in rule.kinds]
             end = self._end(before, final)
-            last = max(_last_below(offsets, end) for offsets in matches)
-            if last < 0:  # nothing is saved, or requests for jobs that do not exist could fill the memory
+            newest = (self._latest(kind, values, end) for kind in rule.kinds)
+            last = max((event.position() for event in newest if event), default=None)
+            if last is None:  # nothing is saved, or requests for jobs that do not exist could fill the memory
                 return rule.initial
 
             query = (rule, args, frozenset(values.items()))
             if query not in self._states:
                 self._states[query] = LRUCache(SAVED_STATES)
             saved = self._states[query]
-            reached = max((offset for offset in saved if offset <= last), default=-1)
+            reached = max((position for position in saved if position <= last), default=_START)
             state: S = saved.get(reached, rule.initial)
             if reached < last:
-                new = sorted(offset for offsets in matches for offset in _between(offsets, reached + 1, end))
-                state = rule.advance(state, [self._events[offset] for offset in new], *args)
+                streams = [self._stream(kind, values, reached, end) for kind in rule.kinds]
+                new = heapq.merge(*streams, key=ContractEvent.position)
+                while some := list(islice(new, _FOLDED_AT_ONCE)):
+                    state = rule.advance(state, some, *args)
                 saved[last] = state
             return state
 
+    def replace_all(self, archive: Archive | None, events: Sequence[ContractEvent], final_block: int) -> None:
+        """Forget everything, and continue with an archive and the events after it. Queries see all of it or none."""
+        with self._index_lock:
+            self._archive = archive
+            self._events.clear()
+            self._tables.clear()
+            self._states.clear()
+            self._answers.clear()
+            self._changes += 1
+            self.replace_from(0, events, final_block)
+
     def replace_from(self, first_block: int, events: Sequence[ContractEvent], final_block: int) -> None:
-        """Replace the events from `first_block` on, and note the last final block. Queries see all of it or none."""
+        """Replace the events from a block after the archive on, and note the last final block, all at once."""
         with self._index_lock:
             start = self._offset_of(first_block)
             unchanged = 0
@@ -154,15 +195,60 @@ class EventIndex:
                 for names, table in self._tables_of(type(event)).items():
                     table.setdefault(_key(event, names), []).append(len(self._events))
                 self._events.append(event)
+                self._changes += 1
             self._final_block = final_block
 
+    def _latest(
+        self, kind: type[ContractEvent], values: Mapping[str, Hashable], end: _Position
+    ) -> ContractEvent | None:
+        offsets = self._matches(kind, values)
+        count = bisect_left(offsets, self._offset_at(end))
+        if count:
+            return self._events[offsets[count - 1]]
+        if self._archive and end[0] > self._archive.last_block:
+            end = _END  # so that one answer serves all later blocks
+
+        def read(archive: Archive) -> list[ContractEvent]:
+            found = archive.matching(kind, values, range(end[0] + 1), newest_first=True)
+            return list(islice((event for event in found if event.position() < end), 1))
+
+        return next(iter(self._recall(("latest", kind, frozenset(values.items()), end), read)), None)
+
+    def _stream(
+        self, kind: type[ContractEvent], values: Mapping[str, Hashable], after: _Position, end: _Position
+    ) -> Iterator[ContractEvent]:
+        """Yield the matching events between two positions, without holding all the archived ones in memory."""
+        if self._archive:
+            archived = self._archive.matching(kind, values, range(after[0], end[0] + 1))
+            yield from (event for event in archived if after < event.position() < end)
+        yield from self._recent(kind, values, after, end)
+
+    def _recent(
+        self, kind: type[ContractEvent], values: Mapping[str, Hashable], after: _Position, end: _Position
+    ) -> list[ContractEvent]:
+        offsets = self._matches(kind, values)
+        start = bisect_right(self._events, after, key=ContractEvent.position)
+        chosen = offsets[bisect_left(offsets, start) : bisect_left(offsets, self._offset_at(end))]
+        return [self._events[offset] for offset in chosen]
+
+    def _recall(self, query: tuple[object, ...], read: Callable[[Archive], list[Any]]) -> list[Any]:
+        """Return the archive's answer to a query, from memory if it was asked recently. Do not change it."""
+        if self._archive is None:
+            return []
+        answer = self._answers.get(query)
+        if answer is None:
+            answer = self._answers[query] = read(self._archive)
+        return answer
+
     def _truncate(self, length: int) -> None:
+        first_removed = self._events[length].position()
+        self._changes += 1
         while len(self._events) > length:
             event = self._events.pop()
             for names, table in self._tables_of(type(event)).items():
                 table[_key(event, names)].pop()
         for saved in self._states.values():
-            for stale in [offset for offset in saved if offset >= length]:
+            for stale in [position for position in saved if position >= first_removed]:
                 del saved[stale]
 
     def _tables_of(self, kind: type[ContractEvent]) -> dict[tuple[str, ...], _Table]:
@@ -181,12 +267,15 @@ class EventIndex:
             tables[names] = table
         return tables[names].get(tuple(values[name] for name in names), ())
 
-    def _end(self, before: ContractEvent | None, final: bool) -> int:
-        """Return the offset of the first event that a query must leave out."""
-        end = self._offset_of(self._final_block + 1) if final else len(self._events)
-        if before is None:
-            return end
-        return bisect_left(self._events, before.position(), hi=end, key=ContractEvent.position)
+    def _end(self, before: ContractEvent | None, final: bool) -> _Position:
+        """Return the position from which a query must leave events out."""
+        end = min(_END, (self._final_block + 1, 0, 0)) if final else _END
+        return end if before is None else min(end, before.position())
+
+    def _offset_at(self, position: _Position) -> int:
+        if position == _END:
+            return len(self._events)
+        return bisect_left(self._events, position, key=ContractEvent.position)
 
     def _offset_of(self, block: int) -> int:
         return bisect_left(self._events, block, key=attrgetter("block"))
@@ -196,11 +285,6 @@ def _key(event: ContractEvent, names: tuple[str, ...]) -> tuple[Hashable, ...]:
     return tuple(getattr(event, name) for name in names)
 
 
-def _between(offsets: Sequence[int], start: int, end: int) -> Sequence[int]:
-    return offsets[bisect_left(offsets, start) : bisect_left(offsets, end)]
-
-
-def _last_below(offsets: Sequence[int], end: int) -> int:
-    """Return the greatest offset below `end`, or -1."""
-    count = bisect_left(offsets, end)
-    return offsets[count - 1] if count else -1
+def _weight(answer: Sequence[object]) -> int:
+    """Return the share of the cache that an answer takes. Even the longest must fit, or every poll would read it."""
+    return 1 + min(len(answer), _REMEMBERED_EVENTS // 4)

@@ -15,18 +15,15 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache, lru_cache, partial
-from typing import Any
+from functools import lru_cache, partial
+from typing import Any, NamedTuple
 
 from eth_abi.exceptions import DecodingError
 from eth_typing import Hash32
-from eth_utils.abi import event_abi_to_log_topic
 
-from hydra_node.chain.abi.artifacts import field_name, load
-from hydra_node.chain.abi.codec import from_abi, offline_web3
-from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.events.layouts import layouts_in
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError, RpcUnavailableError
 from hydra_node.chain.rpc.schema import to_int
@@ -171,12 +168,22 @@ class LogRange:
     records: Sequence[LogRecord]
 
 
+class Tip(NamedTuple):
+    """The latest block. Hashes are in hex, and `may_have_logs` is false only if its header rules them out."""
+
+    number: int
+    hash: str
+    timestamp: int
+    parent: str = ""
+    may_have_logs: bool = True
+
+
 class LogDecoder:
     """Turns raw logs into the bindings' events, given the contracts' addresses by name."""
 
     def __init__(self, rpc: Rpc, addresses: Mapping[str, str]) -> None:
         self._rpc = rpc
-        self._contracts = {address.lower(): load(name) for name, address in addresses.items()}
+        self._contracts = {address.lower(): name for name, address in addresses.items()}
         self.time_of = lru_cache(_TIMESTAMP_CACHE_SIZE)(self._fetch_time)
 
     def _fetch_time(self, block_hash: bytes) -> int:
@@ -188,7 +195,11 @@ class LogDecoder:
     def records(self, logs: Iterable[Mapping[str, Any]]) -> list[LogRecord]:
         """Keep only the deployment's logs and add their timestamps. Raises `BlockReplacedError`."""
         ours = (log for log in logs if str(log["address"]).lower() in self._contracts and not log.get("removed"))
-        return [LogRecord(log, self.time_of(_to_bytes(log["blockHash"]))) for log in ours]
+        return [LogRecord(log, self._timestamp(log)) for log in ours]
+
+    def _timestamp(self, log: Log) -> int:
+        stated = to_int(log.get("blockTimestamp") or 0)  # by newer nodes, which saves a request for each block
+        return stated or self.time_of(_to_bytes(log["blockHash"]))
 
     def decode(self, logs: Iterable[Mapping[str, Any]]) -> list[ContractEvent]:
         """Return the deployment's events in `logs`. Raises `HydraError`, `BlockReplacedError`."""
@@ -196,26 +207,22 @@ class LogDecoder:
 
     def event(self, record: LogRecord) -> ContractEvent | None:
         """Decode one log, or return None for an event that has no binding. Raises `HydraError`."""
-        from web3.exceptions import LogTopicError
-
         log = record.raw
         contract = self._contracts[str(log["address"]).lower()]
         topics = [_to_bytes(topic) for topic in log["topics"]]
         try:
-            event = _events_by_topic(contract.name)[topics[0]]
-            args = event.process_log({**log, "topics": topics})["args"]
-        except (LookupError, LogTopicError, DecodingError):
-            if contract.name == _ERC20:  # any ERC-20, which may have events of its own
+            layout = layouts_in(contract)[topics[0]]
+            fields = layout.decode(topics[1:], _to_bytes(log["data"]))
+        except (LookupError, ValueError, DecodingError):
+            if contract == _ERC20:  # any ERC-20, which may have events of its own
                 return None
             raise HydraError(
-                f"{contract.name} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
+                f"{contract} emitted a log that is not in its ABI (block {to_int(log['blockNumber'])})",
                 remedy="use the release that deployed the contracts",
             ) from None
-        kind: type[ContractEvent] | None = getattr(events, event.abi["name"], None)
-        if kind is None:
+        if layout.kind is None:
             return None
-        fields = {field_name(param["name"]): from_abi(param, args[param["name"]]) for param in event.abi["inputs"]}
-        return kind(
+        return layout.kind(
             **fields,
             block=to_int(log["blockNumber"]),
             block_hash=_to_bytes(log["blockHash"]),
@@ -241,10 +248,20 @@ class EventLog:
         self._ranges = RangeReader(rpc, addresses)
         self._max_chunk = self._chunk = chunk
 
-    def tip(self) -> tuple[int, str]:
-        """Return the latest block's number and hex hash."""
-        block = self._rpc.w3.eth.get_block("latest")
-        return block["number"], block["hash"].to_0x_hex()
+    def tip(self) -> Tip:
+        """Return the latest block."""
+        block = self._rpc.request("eth_getBlockByNumber", "latest", False)
+        number, timestamp = to_int(block["number"]), to_int(block["timestamp"])
+        return Tip(number, block["hash"].lower(), timestamp, block.get("parentHash") or "", _may_have_logs(block))
+
+    def glance(self, first: int, last: int) -> list[LogRecord] | None:
+        """Return one node's answer for a range, which may be incomplete, or None if it takes more than one request."""
+        if last - first >= self._chunk:
+            return None
+        try:
+            return self._decoder.records(self._ranges.once(first, last))
+        except NoResponseError:
+            return None
 
     def block_hash(self, number: int) -> str | None:
         """Return a block's hex hash, or None if it is beyond the head."""
@@ -290,12 +307,6 @@ class EventLog:
                 longer = (end - start + 1) * 5 // 4 + 1
                 self._chunk = min(self._max_chunk, max(self._chunk, longer))
                 return LogRange(start, end, self._decoder.records(logs))
-
-
-@cache
-def _events_by_topic(contract: str) -> dict[bytes, Any]:
-    events = offline_web3().eth.contract(abi=load(contract).entries("event")).all_events()
-    return {event_abi_to_log_topic(event.abi): event for event in events}
 
 
 def _to_bytes(value: str | bytes) -> bytes:

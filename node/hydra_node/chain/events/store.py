@@ -1,11 +1,11 @@
 """A persistent, reorg-aware cache of a deployment's events.
 
-SQLite stores raw logs, which are decoded on load. The processes on a machine share one file per deployment, and each
-resumes where the last one stopped, even after a crash.
+SQLite stores raw logs, which are decoded when they are needed. The processes on a machine share one file per
+deployment, and each resumes where the last one stopped, even after a crash.
 
 To detect reorgs, the store records the hash of an anchor block at least `depth` blocks below the head. The blocks
 above the anchor are read again after a reorg, and before the anchor passes them. If the anchor itself is replaced, the
-store resyncs from the start.
+store resyncs from the start. The blocks up to the anchor therefore do not change, and form the `Archive`.
 """
 
 import json
@@ -13,21 +13,25 @@ import math
 import sqlite3
 import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.database import open_database, transaction
+from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.index import EventIndex
-from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
+from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, Log, LogRange, LogRecord, Tip
 from hydra_node.chain.rpc.schema import LOG_FIELDS
 from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
 
 DEPTH = 64
+MAX_LOADED_LOGS = 1_000
+"""How many logs below the anchor stay in memory before all of them are left to the archive."""
 _REMEMBERED_TIPS = 4
+_POLLED_DEPTHS = 4  # that the anchor falls behind before a poll spends requests on moving it
 _SCHEMA = """
 PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS logs (
@@ -53,15 +57,19 @@ class _Progress:
 
 
 class EventStore(EventIndex):
-    """All events of a deployment, as of the last `refresh`. Thread-safe; several processes may share the file.
+    """All events of a deployment, as of the last `refresh` or `poll`. Thread-safe; processes may share the file.
 
     Args:
         log: Source of logs.
-        path: SQLite file, or None for an in-memory store.
+        path: SQLite file, or None to keep all events in memory.
         finality: Confirmations after which a block is final. If zero (development chains), a lower head is a rollback
             and removes events; otherwise it is treated as a lagging node.
         depth: Minimum number of recent blocks that stay above the anchor.
         may_lag: Whether a lower head is a lagging node even if `finality` is zero.
+
+    Attributes:
+        head: The number of the latest block that was read, or -1.
+        now: The timestamp of that block, or 0. It is set last, so whoever has read it finds the events up to it.
     """
 
     def __init__(
@@ -75,32 +83,105 @@ class EventStore(EventIndex):
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
         with self._translate_errors():
-            schema = _SCHEMA.format(first=log.first)
+            schema = _SCHEMA.format(first=log.first) + INDEXES
             self._db = _open_file(path, schema) if path else open_database(None, schema)
+            # Queries have their own connection, since the other one may wait for another process.
+            self._reader = open_database(path, "") if path else None
+        self._archived = log.first - 1  # the last block that is not in memory
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
-        self._head = -1
+        self._head = -1  # of the refresh that is under way
+        self._polled: Tip | None = None
+        self.head = -1
+        self.now = 0
 
     def close(self) -> None:
         """Close the database."""
-        with self._lock:
+        with self._lock, self._index_lock:
             self._db.close()
+            if self._reader:
+                self._reader.close()
 
     def refresh(self) -> None:
-        """Sync to the latest block. Errors of `EventLog.batches` propagate without losing or duplicating events."""
+        """Sync to the latest block, with evidence that no event is missing.
+
+        Errors of `EventLog.batches` propagate without losing or duplicating events.
+        """
         with self._lock, self._translate_errors():
             tip = self._latest_block()
-            if self._tips and tip == self._tips[0]:
-                return
-            self._head = tip[0]
-            if not self._is_same_chain():
-                self._reset()
-            for batch in self._log.batches(self._first_to_read(), self._head):
-                self._replace(batch)
-                self._move_anchor(batch.last)
-            self._tips.appendleft(tip)
+            self._sync(tip)
+            self._reach(tip)
 
-    def _first_to_read(self) -> int:
+    def poll(self) -> None:
+        """Like `refresh`, but usually in two requests, at the price that a lagging node can delay the newest events.
+
+        The events never have a gap. Whoever risks money on the absence of an event must call `refresh`.
+        """
+        with self._lock, self._translate_errors():
+            tip = self._latest_block()
+            if tip != self._polled and not (self._may_lag and self._skim(tip)):
+                self._sync(tip)
+            self._reach(tip)
+
+    def _reach(self, tip: Tip) -> None:
+        self._polled = tip
+        self.head = tip.number
+        self.now = tip.timestamp
+
+    def _sync(self, tip: Tip) -> None:
+        place = (tip.number, tip.hash)
+        if self._tips and self._tips[0] == place:
+            return
+        self._head = tip.number
+        unchanged = self._last_unchanged(tip)
+        # A block that is still canonical vouches for those below it.
+        if unchanged < self._progress().anchor and not self._is_same_chain():
+            self._reset()
+        first = self._first_to_read(unchanged)
+        is_empty = first == tip.number and not tip.may_have_logs
+        for batch in [LogRange(first, first, [])] if is_empty else self._log.batches(first, tip.number):
+            is_catching_up = self._loaded is None and batch.last < tip.number  # most of that ends up in the archive
+            self._replace(batch, load_from=None if is_catching_up else batch.first)
+            self._move_anchor(batch.last)
+        self._tips.appendleft(place)
+
+    def _skim(self, tip: Tip) -> bool:
+        """Read the new logs without a witness, which costs a request for each empty block. Return if that has worked.
+
+        The query begins at the block of the last stored log. An answer that repeats that block is on the same fork,
+        and its node has all blocks up to the answer's last log. Only the rest is in doubt, so every poll asks for it
+        again, until it is as old as the ranges that `EventLog` reads without a witness.
+        """
+        progress = self._progress()
+        if self._polled is None or not progress.anchor_hash or progress.next > tip.number + 1:
+            return False
+        (last_log,) = self._db.execute("SELECT coalesce(max(block), 0) FROM logs").fetchone()
+        first = max(last_log, progress.anchor + 1)
+        if first > tip.number:
+            return False
+        rows = self._db.execute("SELECT raw FROM logs WHERE block = ? ORDER BY position", (first,)).fetchall()
+        stored = [_identity(json.loads(raw)) for (raw,) in rows]
+
+        records = self._log.glance(first, tip.number)
+        if records is None or _identities(records[: len(stored)]) != stored:
+            return False
+        if len(records) > len(stored):
+            is_reorg = _block_of(records[len(stored)]) < progress.next
+            # Two answers must agree, since a node's index can have gaps.
+            if is_reorg or _identities(self._log.glance(first, tip.number) or []) != _identities(records):
+                return False
+
+        self._head = tip.number
+        asked_twice = min(self._polled.number, tip.number - RECENT_BLOCKS)
+        reached = max(first - 1, asked_twice, *map(_block_of, records[-1:]))
+        if reached >= progress.anchor + _POLLED_DEPTHS * self._depth and not self._is_same_chain():
+            return False
+        # Another process may have stored the logs before `first`, so all above the anchor are loaded.
+        self._replace(LogRange(first, reached, records), load_from=0)
+        self._move_anchor(reached, _POLLED_DEPTHS)
+        return True
+
+    def _first_to_read(self, unchanged: int) -> int:
         progress = self._progress()
         if not progress.anchor_hash:
             return min(progress.next, self._head - self._depth + 1)
@@ -108,27 +189,27 @@ class EventStore(EventIndex):
         anchor_stays = self._head < progress.anchor + 2 * self._depth
         # Unchanged blocks are not read again: anybody can fill them, and hosted endpoints serve as few as five at once.
         if anchor_stays:
-            start = max(start, self._last_unchanged() + 1)
+            start = max(start, unchanged + 1)
         return min(progress.next, start, self._head)
 
-    def _last_unchanged(self) -> int:
+    def _last_unchanged(self, tip: Tip) -> int:
         """Forget the tips that a reorg has replaced, and return the number of the newest other one, or -1."""
         while self._tips:
             number, block_hash = self._tips[0]
-            if self._log.block_hash(number) == block_hash:
+            if tip.parent == block_hash or self._log.block_hash(number) == block_hash:
                 return number
             self._tips.popleft()
         return -1
 
-    def _latest_block(self) -> tuple[int, str]:
-        """Return the head's number and hash. A stale reply must not pass for a rollback, which removes events."""
+    def _latest_block(self) -> Tip:
+        """Return the head. A stale reply must not pass for a rollback, which removes events."""
         synced = self._progress().next - 1
         self._log.observe(synced)
         tip = self._log.tip()
-        if tip[0] >= synced or self._may_lag:
+        if tip.number >= synced or self._may_lag:
             return tip
         synced_hash = self._log.block_hash(synced)
-        return (synced, synced_hash) if synced_hash else tip
+        return Tip(synced, synced_hash, max(self.now, tip.timestamp)) if synced_hash else tip
 
     def _is_same_chain(self) -> bool:
         """Return whether the anchor block is still canonical."""
@@ -139,10 +220,10 @@ class EventStore(EventIndex):
             return self._may_lag
         return self._log.block_hash(progress.anchor) == progress.anchor_hash
 
-    def _move_anchor(self, reached: int) -> None:
-        """Move the anchor to `depth` blocks below `reached` once it is twice that far behind."""
+    def _move_anchor(self, reached: int, depths: int = 2) -> None:
+        """Move the anchor to `depth` blocks below `reached` once it is `depths` times that far behind."""
         progress = self._progress()
-        if progress.anchor_hash and reached < progress.anchor + 2 * self._depth:
+        if progress.anchor_hash and reached < progress.anchor + depths * self._depth:
             return
         anchor = max(self._log.first, reached - self._depth)
         anchor_hash = self._log.block_hash(anchor)
@@ -153,8 +234,8 @@ class EventStore(EventIndex):
                     (anchor, anchor_hash, anchor),
                 )
 
-    def _replace(self, batch: LogRange) -> None:
-        """Overwrite the batch's block range, and load it before another process can change it."""
+    def _replace(self, batch: LogRange, load_from: int | None) -> None:
+        """Overwrite the batch's block range, and load the blocks `load_from` on before another process changes them."""
         # On a development chain, blocks beyond the head were rolled back.
         to_the_end = not self._may_lag and batch.last == self._head
         bounds = (batch.first, math.inf if to_the_end else batch.last)
@@ -168,9 +249,11 @@ class EventStore(EventIndex):
             reached = batch.last + 1 if to_the_end else max(known, batch.last + 1)
             if reached != known:
                 db.execute("UPDATE progress SET next = ?", (reached,))
-            self._load(batch.first)
+            if load_from is not None:
+                self._load(load_from)
 
     def _reset(self) -> None:
+        self._tips.clear()
         with transaction(self._db) as db:
             db.execute("DELETE FROM logs")
             db.execute(
@@ -182,25 +265,44 @@ class EventStore(EventIndex):
         """Load the rows that may have changed, given the first block that was just read from the chain."""
         progress = self._progress()
         self._log.observe(progress.next - 1)
-        start = self._log.first
-        if self._loaded is not None and self._loaded[0] == progress.generation:
+        fixed = progress.anchor if progress.anchor_hash else self._log.first - 1
+        final_block = self._head - self._finality
+        if self._loaded is None or self._loaded[0] != progress.generation or self._holds_too_much(fixed):
+            archive = Archive(fixed, self._reading, self._log.event) if self._reader else None
+            start = fixed + 1 if archive else self._log.first
+            self.replace_all(archive, self._decode_from(start, ()), final_block)
+            self._archived = start - 1
+        else:
             start = self._loaded[1] + 1
-        # A refresh skips the blocks that this process has found unchanged, and those below the anchor. So only if the
-        # anchor has moved can another process have handled a reorg that this one has not seen.
-        if progress.anchor_hash and self._loaded == (progress.generation, progress.anchor):
-            start = max(start, first_read)
-        rows = self._db.execute(
-            "SELECT raw, timestamp FROM logs WHERE block >= ? ORDER BY block, position", (start,)
-        ).fetchall()
-        known = {(event.block_hash, event.log_index): event for event in self.all(start)}
-        decoded = (self._event(raw, timestamp, known) for raw, timestamp in rows)
-        self.replace_from(start, [event for event in decoded if event is not None], self._head - self._finality)
-        self._loaded = (progress.generation, progress.anchor if progress.anchor_hash else self._log.first - 1)
+            # A refresh skips the blocks that this process has found unchanged, and those below the anchor. So only if
+            # the anchor has moved can another process have handled a reorg that this one has not seen.
+            if progress.anchor_hash and self._loaded[1] == progress.anchor:
+                start = max(start, first_read)
+            self.replace_from(start, self._decode_from(start, self.all(start)), final_block)
+        self._loaded = (progress.generation, fixed)
+
+    def _holds_too_much(self, fixed: int) -> bool:
+        """Return whether it is time to leave the blocks up to `fixed` to the archive."""
+        if self._reader is None or (self._loaded and self._loaded[1] == fixed):
+            return False
+        query = "SELECT 1 FROM logs WHERE block > ? AND block <= ? LIMIT 1 OFFSET ?"
+        return bool(self._db.execute(query, (self._archived, fixed, MAX_LOADED_LOGS)).fetchall())
+
+    def _decode_from(self, start: int, loaded: Iterable[ContractEvent]) -> list[ContractEvent]:
+        query = "SELECT raw, timestamp FROM logs WHERE block >= ? ORDER BY block, position"
+        rows = self._db.execute(query, (start,)).fetchall()
+        known = {(event.block_hash, event.log_index): event for event in loaded}
+        return list(filter(None, (self._event(raw, timestamp, known) for raw, timestamp in rows)))
+
+    @contextmanager
+    def _reading(self) -> Iterator[sqlite3.Connection]:
+        assert self._reader is not None
+        with self._translate_errors():
+            yield self._reader
 
     def _event(self, raw: str, timestamp: int, known: dict[tuple[bytes, int], ContractEvent]) -> ContractEvent | None:
         log = json.loads(raw)
-        key = bytes.fromhex(log["blockHash"][2:]), int(log["logIndex"], 16)
-        return known.get(key) or self._log.event(LogRecord(log, timestamp))
+        return known.get(_identity(log)) or self._log.event(LogRecord(log, timestamp))
 
     def _progress(self) -> _Progress:
         row = self._db.execute("SELECT next, generation, anchor, anchor_hash FROM progress").fetchone()
@@ -229,6 +331,24 @@ def _open_file(path: Path, schema: str) -> sqlite3.Connection:
         return open_database(path, schema)
 
 
+def _identity(log: Log) -> tuple[bytes, int]:
+    return bytes.fromhex(log["blockHash"][2:]), int(log["logIndex"], 16)
+
+
+def _identities(records: Iterable[LogRecord]) -> list[tuple[bytes, int]]:
+    return [_identity(record.raw) for record in records]
+
+
+def _block_of(record: LogRecord) -> int:
+    return int(record.raw["blockNumber"], 16)
+
+
+def _to_text(log: Log) -> str:
+    """Return a log as JSON, with its hex digits in lowercase, in which the archive searches for them."""
+    topics = [topic.lower() for topic in log["topics"]]
+    return json.dumps({**log, "topics": topics, "data": log["data"].lower()}, sort_keys=True)
+
+
 def _row(record: LogRecord) -> tuple[int, int, int, str]:
     log = {name: value for name, value in record.raw.items() if name in LOG_FIELDS}
-    return int(log["blockNumber"], 16), int(log["logIndex"], 16), record.timestamp, json.dumps(log)
+    return int(log["blockNumber"], 16), int(log["logIndex"], 16), record.timestamp, _to_text(log)

@@ -43,6 +43,7 @@ class _Log(_Mined):
     data: _Data
     logIndex: _Quantity
     removed: NotRequired[bool | None]
+    blockTimestamp: NotRequired[_Quantity | int | None]
 
 
 class _Receipt(_Mined):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
 from eth_typing import Hash32
@@ -97,6 +97,7 @@ class Tracker:
         self._outbox = outbox
         self._finality = finality_depth(rpc.chain_id) if finality is None else finality
         self.decoder = LogDecoder(rpc, {})  # receipts have no events until a client sets that of its deployment
+        self.on_mined: Callable[[], None] = lambda: None
 
     def transaction_count(self, block: BlockIdentifier) -> int:
         """Return how many of the account's transactions were mined up to a block."""
@@ -155,6 +156,8 @@ class Tracker:
         block = mined["blockNumber"]
         # The caller's next read must see this transaction's effect, even if another node answers it.
         self._rpc.observe(block)
+        if entry.state is TxState.SENT:
+            self.on_mined()
         is_canceled = any(each.cancels and each.tx_hash == mined["transactionHash"] for each in entry.attempts)
         if mined["status"] == 1 and not is_canceled:
             return self._record_success(entry, mined)

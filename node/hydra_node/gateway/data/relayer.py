@@ -24,11 +24,11 @@ from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, R
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind, State
 from hydra_node.chain.rewards import NO_ROOT, RewardTree, claim
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.tx.fees import market_fees
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_typed_data_signer
@@ -55,7 +55,7 @@ from hydra_node.web.cache import DocumentCache
 
 log = logging.getLogger(__name__)
 
-POLL_SECONDS = 1.0
+TICK_SECONDS = 1.0  # between looks at the submissions that browsers have queued
 RETRY_SECONDS = 5.0
 REFUSED_RETRY_SECONDS = 600
 """Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
@@ -415,7 +415,8 @@ class Relayer:
             if self.permit_domain is None:
                 log.warning("the token accepts no permits, so pay for data cannot be forwarded to payout addresses")
             self._finality_seconds = await asyncio.to_thread(finality_seconds, self.client)
-            await asyncio.to_thread(self._poll)
+            await asyncio.to_thread(self._history.refresh)
+            self.now = self._history.now
             tasks.start(self._run(tasks))
             yield self
         finally:
@@ -432,26 +433,32 @@ class Relayer:
             try:
                 async with slots:
                     await asyncio.to_thread(step)
+                    await asyncio.to_thread(self._history.refresh)  # or the step would seem to be due again
             except (HydraError, OSError) as error:
                 log.warning("a relayed submission is delayed: %s", error)
                 await asyncio.sleep(REFUSED_RETRY_SECONDS if isinstance(error, TokenRefusedError) else RETRY_SECONDS)
 
+        updates = self.client.poller.subscribe()
         while True:
-            await asyncio.sleep(POLL_SECONDS)
-            # Before the poll, so that a step that has just finished is seen on chain and not repeated.
+            await asyncio.sleep(TICK_SECONDS)
+            # Before the history is read, so that a step that has just finished is seen in it and not repeated.
             running = {name: task for name, task in running.items() if not task.done()}
             try:
-                due = await asyncio.to_thread(self._poll)
+                await updates.next(self._pace(), tick=TICK_SECONDS)
+                due = await asyncio.to_thread(self._due_steps)
             except (HydraError, OSError) as error:
                 log.warning("relaying is delayed: %s", error)
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
 
-    def _poll(self) -> dict[str, Callable[[], None]]:
-        """Read the chain and return the steps that are due. Steps of the same name must not overlap."""
-        self._history.refresh()
-        self.now = chain_time(self.client.rpc)
+    def _pace(self) -> Pace:
+        """Hurry while a campaign takes data, since browsers are then told how much time and room is left."""
+        return Pace.WORKING if self.open_campaigns() else Pace.IDLE
+
+    def _due_steps(self) -> dict[str, Callable[[], None]]:
+        """Return the steps that are due. Steps of the same name must not overlap."""
+        self.now = self._history.now
         due: dict[str, Callable[[], None]] = {}
         queued = []
         for each in self.submissions.values():

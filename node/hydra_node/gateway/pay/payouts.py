@@ -1,6 +1,7 @@
 """Follow each of a gateway's jobs on chain: count certified wages, trace accusations, and pay when it has ended."""
 
 import asyncio
+import contextlib
 import logging
 import sqlite3
 import time
@@ -13,8 +14,8 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accused, JobEnded
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.rewards import claim
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.events import GatewayResult, Listener, Notice, Topic
 from hydra_node.gateway.pay.ledger import ClosedJob, JobBook, Payment, PayoutBook
@@ -29,7 +30,7 @@ from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.system.terminal import pluralize
 
-POLL_SECONDS = 3.0
+PAYMENT_SECONDS = 3.0  # between looks at the ledger
 RETRY_SECONDS = 30.0
 REFUSED_RETRY_SECONDS = 3600.0
 ABSENCE_CHECK_SECONDS = 3600.0
@@ -60,8 +61,8 @@ class Payouts:
     async def run(self) -> None:
         """Work until canceled. Payments have their own loop, since a stranger can make any download time out."""
         await race(
-            self._repeat("follow the jobs", self.follow_jobs, POLL_SECONDS),
-            self._repeat("pay the browsers", self.send_payments, POLL_SECONDS),
+            self._follow_chain(),
+            self._repeat("pay the browsers", self.send_payments, PAYMENT_SECONDS),
             self._repeat("return old bonds", lambda: self._ledger.release_absent(time.time()), ABSENCE_CHECK_SECONDS),
         )
 
@@ -89,15 +90,14 @@ class Payouts:
         return StoredJob(job_id, spec, terms)
 
     def follow_jobs(self) -> None:
-        """Bring the book of every job up to date with the chain. Blocking, and safe to repeat."""
+        """Bring the book of every job up to date with the history. Blocking, and safe to repeat."""
         for job_id, book in self._ledger.books().items():
-            self._client.history.refresh()
             # Closing cannot be undone, so it waits until no reorganization can revive the job.
             ended = self._client.history.find(JobEnded, job_id=job_id, final=True)
             self._try(f"count the wages of job {job_id}", partial(self._count_wages, job_id, book))
             # After the end has been read, so that no accusation can slip in between.
             is_traced = self._trace_conviction(job_id, book)
-            if ended and (is_traced or chain_time(self._client.rpc) > ended[0].timestamp + TRACE_SECONDS):
+            if ended and (is_traced or self._client.history.now > ended[0].timestamp + TRACE_SECONDS):
                 self._try(f"close job {job_id}", partial(self._close, job_id))
 
     def send_payments(self) -> None:
@@ -114,10 +114,18 @@ class Payouts:
         with ThreadPoolExecutor(_PARALLEL_TRANSFERS, "payout") as threads:
             list(threads.map(send, self._ledger.payments()))
 
+    async def _follow_chain(self) -> NoReturn:
+        updates = self._client.poller.subscribe()
+        while True:
+            with contextlib.suppress(HydraError):  # the gateway's trainer reports an outage
+                await updates.next(Pace.IDLE)
+            await asyncio.to_thread(self._try, "follow the jobs", self.follow_jobs)
+            self._followed.set()
+            await asyncio.sleep(PAYMENT_SECONDS)
+
     async def _repeat(self, purpose: str, action: Callable[[], None], seconds: float) -> NoReturn:
         while True:
             await asyncio.to_thread(self._try, purpose, action)
-            self._followed.set()
             await asyncio.sleep(seconds)
 
     def _try(self, purpose: str, action: Callable[[], None]) -> bool:

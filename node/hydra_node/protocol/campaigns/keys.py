@@ -20,10 +20,10 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
 from hydra_node.datasets import items, sealing
@@ -186,16 +186,17 @@ class KeyExchange:
 
     async def follow_revocations(self) -> None:
         """Destroy the keys of revoked submissions until canceled."""
+        updates = self._client.poller.subscribe()
         while True:
             try:
+                await updates.next(Pace.IDLE)  # a request for keys makes its own check
                 await asyncio.to_thread(self._forget_revoked)
             except HydraError as error:
                 log.warning("failed to process revocations: %s", error)
             await asyncio.sleep(REVOCATION_SECONDS)
 
     def _forget_revoked(self) -> None:
-        self._history.refresh()
-        now = chain_time(self._client.rpc)
+        now = self._history.now
         for record in self.ring.all():
             if is_revoked(self._history, record, now):
                 self._forget(record.payload, record.job)
@@ -272,7 +273,7 @@ class KeyExchange:
             started = time.monotonic()
             if started >= self._refresh_at:
                 self._history.refresh()
-                self._now = chain_time(self._client.rpc)
+                self._now = self._history.now
                 self._refresh_at = started + min(10 * (time.monotonic() - started), REVOCATION_SECONDS)
 
     def _authorized_keys(self, wallet: str, record: KeyRecord) -> Keys:

@@ -7,6 +7,7 @@ import hashlib
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.bindings.structs import TrainingTerms
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -93,11 +94,12 @@ def load_spec(
 ) -> tuple[TrainingSpec, TrainingTerms]:
     """Return a job's spec and terms after checking that they match, and pin the spec like `pin`. Blocking."""
     history = client.history
-    history.refresh()
+    if not history.latest(JobOpened, job_id=job_id):
+        history.refresh()
     opened = opening(history, job_id)
     if opened.kind != Kind.TRAINING:
         raise wrong_kind(job_id, opened.kind)
-    terms = client.training.terms(job_id)
+    terms = lifecycle.training_terms(history, job_id)
     cid = Cid.parse(opened.terms.spec_cid)
     document = ipfs.cat(cid, MAX_SPEC_BYTES)
     if cid_of(document) != cid:  # thousands of tiny blocks would time out for some jurors, and not for others

@@ -14,11 +14,10 @@ from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.structs import Job
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import current_phase, job_state
+from hydra_node.chain.contracts.lifecycle import job_state, last_phase, training_terms
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.errors import HydraError
 from hydra_node.p2p.identity import Identity, PeerId, peer_id_of, verify
 from hydra_node.protocol.jobs.head import head_of
@@ -269,6 +268,23 @@ def unallocated_stake(client: ChainClient) -> int:
     return account.active - account.allocated
 
 
+def allocations(history: EventStore, wallet: str) -> Mapping[int, int]:
+    """Return the wei of a wallet's trainer stake that each job holds, for the jobs that hold any."""
+    return history.fold(_ALLOCATIONS, role=Role.TRAINER, operator=wallet)
+
+
+def _allocate(
+    previous: Counter[int], changes: Sequence[events.Allocated | events.Released | events.Slashed]
+) -> Counter[int]:
+    held = previous.copy()
+    for change in changes:
+        held[change.job_id] += change.amount if isinstance(change, events.Allocated) else -change.amount
+    return +held  # without the jobs that hold nothing
+
+
+_ALLOCATIONS: Fold[Counter[int]] = Fold((events.Allocated, events.Released, events.Slashed), Counter(), _allocate)
+
+
 def stake_up_to(client: ChainClient, amount: int) -> int:
     """Top up the unallocated trainer stake to `amount` wei and return the amount added. Raises RegistrationError."""
     key = actions.prepare_top_up(client, Role.TRAINER)
@@ -298,6 +314,12 @@ def has_joined(client: ChainClient, job_id: int) -> bool:
     return any(client.training.trainer(job_id, client.address).peer_key)
 
 
+def has_applied(client: ChainClient, job_id: int) -> bool:
+    """Like `has_joined`, but without a request unless the history shows that this wallet has ever joined the job."""
+    has_ever_joined = client.history.latest(events.TrainerJoined, job_id=job_id, trainer=client.address)
+    return bool(has_ever_joined) and has_joined(client, job_id)
+
+
 def was_seated(client: ChainClient, job_id: int) -> bool:
     """Return whether this wallet has or had a seat in a job, which allocates its stake until the job ends."""
     return client.training.trainer(job_id, client.address).was_seated
@@ -320,16 +342,18 @@ def seconds_left(job: Job, now: int) -> int:
 def require_open(client: ChainClient, job_id: int) -> None:
     """Raise RegistrationError unless the job is open or forming its committee, or this wallet has joined it.
 
-    A job whose sponsor has named its trainers is open only to them.
+    A job whose sponsor has named its trainers is open only to them. It goes by the last refresh or poll.
     """
-    if not client.training.admits(job_id, client.address):
+    history = client.history
+    named = [wallet for opened in history.find(events.TrainingOpened, job_id=job_id) for wallet in opened.trainers]
+    if named and client.address not in named:
         raise RegistrationError(
             f"job {job_id} is closed, and its sponsor has not named {client.address} as a trainer",
             remedy=f"use a --wallet that `hydra-node job show {job_id}` names, or ask for a new job with this address",
         )
-    if not seconds_left(client.escrow.job(job_id), chain_time(client.rpc)) and not has_joined(client, job_id):
+    if not seconds_left(job_state(history, job_id), history.now) and not has_applied(client, job_id):
         raise RegistrationError(
-            f"job {job_id}: {current_phase(client, job_id)}",
+            f"job {job_id}: {last_phase(history, job_id)}",
             expected="a job that is open for trainers",
             remedy="see: hydra-node job list",
         )
@@ -346,13 +370,14 @@ def require_offers_left(client: ChainClient, job_id: int) -> None:
 
 def join(client: ChainClient, identity: Identity, job_id: int) -> None:
     """Bind the peer and apply for a seat, unless this wallet has joined the job. Raises RegistrationError."""
+    client.history.refresh()
     entry = client.training.trainer(job_id, client.address)
     if entry.banned:
         raise RegistrationError(f"the wallet {client.address} is banned from job {job_id}", remedy="join another job")
     require_offers_left(client, job_id)
     if not any(entry.peer_key):
         require_open(client, job_id)
-        require_stake(client, job_id)
+        require_stake(client, job_id, unallocated_stake(client))
         bind_peer(client, identity)
         client.training.join(job_id)
     elif entry.peer_key != identity.public_key:
@@ -395,7 +420,7 @@ def leave(client: ChainClient, job_id: int) -> None:
 
 def release_ended(client: ChainClient) -> None:
     """Recover this wallet's stake from jobs that have ended, and its judged accusations' bonds."""
-    for job_id in {event.job_id for event in client.history.find(events.TrainerJoined, trainer=client.address)}:
+    for job_id in allocations(client.history, client.address):
         if job_state(client.history, job_id).ended_at and client.training.is_releasable(job_id, client.address):
             client.training.release(job_id, client.address)
     release_bonds(client)
@@ -408,10 +433,9 @@ def release_bonds(client: ChainClient) -> None:
             client.training.release_bond(accused.job_id, accused.number)
 
 
-def require_stake(client: ChainClient, job_id: int, planned: int = 0) -> None:
-    """Raise RegistrationError if the job needs more than the unallocated stake and the `planned` amount, in wei."""
-    staked = unallocated_stake(client)
-    minimum = client.training.terms(job_id).stake
+def require_stake(client: ChainClient, job_id: int, staked: int, planned: int = 0) -> None:
+    """Raise RegistrationError if the job needs more than the wei `staked` and free, and than those `planned`."""
+    minimum = training_terms(client.history, job_id).stake
     stake = max(planned, staked)
     if stake < minimum:
         raise RegistrationError(

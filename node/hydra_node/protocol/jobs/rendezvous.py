@@ -13,6 +13,7 @@ from ipaddress import IPv6Address, ip_address
 
 from hydra_node.chain.bindings.events import PeerAnnounced
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.contracts.projection import last_weight_changes, running_jobs, staked_wallets
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
@@ -28,6 +29,7 @@ MAX_BOOTSTRAP_PEERS = 16
 ISOLATED_POLL_SECONDS = 5.0
 CONNECTED_POLL_SECONDS = 600.0
 REDIAL_SECONDS = 5.0
+_NEWS_SECONDS = 1.0  # for which redialing waits for a poll
 
 
 def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> bool:
@@ -45,15 +47,18 @@ def announce(client: ChainClient, identity: Identity, address: PeerAddress) -> b
 def announced_peers(client: ChainClient) -> list[PeerAddress]:
     """Return the self-reported addresses of the wallets that have staked a role's minimum. Blocking."""
     client.history.refresh()
+    return _staked_peers(client)
+
+
+def _staked_peers(client: ChainClient) -> list[PeerAddress]:
     # If any stake counted, gas alone would buy any number of entries.
-    trainers = staked_wallets(client.history, Role.TRAINER, client.training.min_trainer_stake())
-    validators = staked_wallets(client.history, Role.VALIDATOR, client.stakes.min_validator_stake())
+    trainers = staked_wallets(client.history, Role.TRAINER, client.min_stakes[Role.TRAINER])
+    validators = staked_wallets(client.history, Role.VALIDATOR, client.min_stakes[Role.VALIDATOR])
     return _addresses(client, trainers | validators)
 
 
 def validator_peers(client: ChainClient) -> list[PeerAddress]:
-    """Return the addresses that possible voters have announced. Blocking."""
-    client.history.refresh()
+    """Return the addresses that possible voters have announced, as of the history's last refresh."""
     return _addresses(client, _possible_voters(client))
 
 
@@ -97,12 +102,14 @@ async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[N
 
 async def _discover(node: PeerNode, client: ChainClient) -> None:
     last_warning = ""
+    updates = client.poller.subscribe()
     while True:
         await node.dht.wait_first_attempt()
         isolated = not (node.dht.contacts or node.peers)  # peers behind NAT are not contacts
         warning = ""
         try:
-            announced = await asyncio.to_thread(announced_peers, client)
+            await updates.next(Pace.IDLE)
+            announced = await asyncio.to_thread(_staked_peers, client)
         except HydraError as error:
             warning = f"failed to read peer announcements from the chain: {error}"
         else:
@@ -127,9 +134,11 @@ async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
             log.debug("failed to connect to a validator: %s", error)
         dialing.remove(address)
 
+    updates = client.poller.subscribe()
     async with asyncio.TaskGroup() as group:
         while True:
             try:
+                await updates.next(Pace.IDLE, tick=_NEWS_SECONDS)
                 for address in await asyncio.to_thread(validator_peers, client):
                     if address not in dialing and _is_dialable(node, address):
                         dialing.add(address)

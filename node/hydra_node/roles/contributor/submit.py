@@ -23,8 +23,9 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.enums import SubmissionState
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
+from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, merkle, sealing
 from hydra_node.errors import HydraError
@@ -150,7 +151,6 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
     return keccak(encode(["uint256", "address", "uint256", "address", "bytes32", "bytes32"], values))
 
 
-GRACE_SECONDS = 60.0
 REPAIR_INTERVAL = 0.5
 _OFFLINE_HINT = (
     "the bond and reward are lost unless validators can fetch your data; "
@@ -356,8 +356,9 @@ class Submitter:
         interrupted = await self._announce_reveal(submission, "keep this running; if it stops")
         start = interrupted.reveal_from_at
         with if_interrupted(self._report, interrupted):
-            now = await asyncio.to_thread(chain_time, self._client.rpc)
-            await wait_until(self._client.rpc, start, max(0, start - now) + GRACE_SECONDS)
+            updates = self._client.poller.subscribe()
+            while self._client.history.now < start:
+                await updates.next(Pace.IDLE)
             submission = await self._wait_for_finality(opening)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
@@ -480,11 +481,13 @@ def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0)
     waiting = {each.commitment: each.submission_id for each in commits if each.submission_id not in closed}
     if not waiting:
         return
-    start, end = client.submissions.deadlines(campaign)
-    if start + after * (end - start) <= chain_time(client.rpc) < end:
+    end = lifecycle.job_state(history, campaign).work_end
+    start = end - campaign_terms(history, campaign).reveal_seconds
+    if start + after * (end - start) <= history.now < end:
         for opening in _stored_openings(secrets, f"job-{campaign}-"):
             if opening.commitment in waiting:
                 opening.reveal(client, waiting[opening.commitment])
+                history.refresh()  # or the next call would try again
                 publish_unless_sealed(host, campaign, Cid.parse(opening.cid))
 
 

@@ -135,7 +135,7 @@ class JobEarnings:
             return f"pays for {document.steps:,} of {head.step:,} certified steps"
 
         samples = certified_samples(self._host.ipfs, head.certifications)[self._host.peer_id]
-        earned = samples * client.training.terms(self._job_id).rate_per_sample
+        earned = samples * lifecycle.training_terms(client.history, self._job_id).rate_per_sample
         paid = document.rewards().get(wallet, 0)
         if paid < earned:
             return f"pays this trainer {client.currency.format(paid)} instead of {client.currency.format(earned)}"

@@ -8,14 +8,14 @@ from msgspec import structs
 
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Event, Listener, Notice, Topic
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
 
-POLL_SECONDS = 1.0
+TICK_SECONDS = 1.0  # between looks at what no poll reports, such as the battery, and between attempts in an outage
 RETRY_SECONDS = 20.0  # after a job or its result has failed to load
 CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
 
@@ -23,7 +23,7 @@ T = TypeVar("T")
 
 
 class JobMonitor:
-    """Polls the chain for all of a trainer's tasks. During an outage, it keeps the last state.
+    """Follows the chain for all of a trainer's tasks. During an outage, it keeps the last state.
 
     Attributes:
         head: The committee's certificates and restarts so far.
@@ -53,12 +53,13 @@ class JobMonitor:
         self._report(structs.replace(event, job=self.job_id))
 
     async def run(self) -> None:
-        """Poll until canceled."""
+        """Update the attributes after each poll, until canceled."""
+        updates = self.client.poller.subscribe()
         while True:
-            await self.retry(self._poll)
+            await self.retry(lambda: updates.next(Pace.WORKING))
+            self._read_history()
             self._polled.set()
             self._polled.clear()
-            await asyncio.sleep(POLL_SECONDS)
 
     async def next_poll(self) -> None:
         await self._polled.wait()
@@ -66,7 +67,7 @@ class JobMonitor:
     async def until(self, condition: Callable[[], object]) -> None:
         """Return as soon as `condition` holds. It may concern the clock or the battery, so no outage delays it."""
         while not condition():
-            await race(self.next_poll(), asyncio.sleep(2 * POLL_SECONDS))
+            await race(self.next_poll(), asyncio.sleep(2 * TICK_SECONDS))
 
     async def until_ended(self) -> None:
         """Wait for the job's end, and advance the job if no validator does."""
@@ -79,12 +80,11 @@ class JobMonitor:
                 return await call()
             except CHAIN_OUTAGES as error:
                 self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
 
-    async def _poll(self) -> None:
+    def _read_history(self) -> None:
         history = self.client.history
-        now = await asyncio.to_thread(chain_time, self.client.rpc)
-        await asyncio.to_thread(history.refresh)
+        now = history.now
         self.head = head_of(history, self.job_id)
         self.enrollment = enrollment_of(self.client, self.job_id)
         self.active = self.enrollment.active()

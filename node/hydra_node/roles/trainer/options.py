@@ -8,11 +8,10 @@ from typing import Protocol
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.enums import Role
 from hydra_node.compute.engine.workload import RemoteGradient, TrainingWorkload, WorkerOptions
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.protocol.jobs.job import StoredJob
-from hydra_node.protocol.jobs.registration import unallocated_stake
+from hydra_node.protocol.jobs.registration import allocations, unallocated_stake
 from hydra_node.runner.sandbox import JobSandbox
 
 
@@ -66,7 +65,7 @@ class TrainerOptions:
         """Return the unallocated stake to reach before joining the next job, in wei. Blocking."""
         wanted = self.stake
         if self.follow:
-            wanted = max(0, wanted - client.stakes.account_of(Role.TRAINER, client.address).allocated)
+            wanted = max(0, wanted - sum(allocations(client.history, client.address).values()))
         owed = self.owed()
         if not owed:
             return wanted

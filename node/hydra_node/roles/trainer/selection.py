@@ -1,6 +1,7 @@
 """Choose a job, and check it before staking, so that nothing is locked for a job that this machine cannot run."""
 
 import asyncio
+import contextlib
 import logging
 import math
 import time
@@ -13,12 +14,12 @@ from typing import NamedTuple, NoReturn
 from rich.filesize import decimal
 
 from hydra_node.allreduce.options import MAX_FIRST_VIEW
-from hydra_node.chain.bindings.events import TrainingOpened
+from hydra_node.chain.bindings.events import TrainerBanned, TrainerJoined, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.lifecycle import job_state, training_terms
+from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import State
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.model import check_first_gradient
 from hydra_node.compute.inputs import input_bytes
@@ -37,7 +38,7 @@ from hydra_node.protocol.jobs.job import StoredJob, load_spec, pin, pin_inputs
 from hydra_node.protocol.jobs.registration import RegistrationError
 from hydra_node.protocol.jobs.seats import Occupancy, free_stake, occupancy_of
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
-from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, POLL_SECONDS, RETRY_SECONDS
+from hydra_node.roles.trainer.monitor import CHAIN_OUTAGES, RETRY_SECONDS, TICK_SECONDS
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
@@ -90,6 +91,7 @@ class JobFinder:
     async def next_job(self) -> ChosenJob:
         """Wait for a suitable job. If the options name one, return that, or raise a HydraError that says why not."""
         if self.options.job_id is not None:
+            await asyncio.to_thread(self.client.history.refresh)
             return await self._take(self.options.job_id)
         try:
             return await race(self._wait_for_job(), self._prefetch())
@@ -139,9 +141,9 @@ class JobFinder:
         wallet = client.address
         if occupancy.is_full and wallet not in occupancy.seated:
             return False
-        if not registration.seconds_left(job_state(client.history, job_id), chain_time(client.rpc)):
+        if not registration.seconds_left(job_state(client.history, job_id), client.history.now):
             return False
-        terms = client.training.terms(job_id)
+        terms = training_terms(client.history, job_id)
         if head_of(client.history, job_id).step == terms.steps:
             return False
         enrollment = registration.enrollment_of(client, job_id)
@@ -166,9 +168,11 @@ class JobFinder:
 
     async def _wait_for_job(self) -> ChosenJob:
         reported = ""
+        updates = self.client.poller.subscribe()
         while True:
             reason = self._pause_reason()
             try:
+                await updates.next(self._pace(), tick=TICK_SECONDS)
                 # Trying jobs out takes as long as their sponsors like, and ends in locking stake.
                 chosen = None if reason else await race(self._first_suitable(), self._until_paused())
             except HydraError as error:
@@ -185,7 +189,14 @@ class JobFinder:
             if text != reported:
                 self.report(Notice(text, Topic.WAITING))
                 reported = text
-            await asyncio.sleep(POLL_SECONDS)
+
+    def _pace(self) -> Pace:
+        """Hurry while a job that this wallet can afford is forming, since its first roster is drawn soon after."""
+        history = self.client.history
+        stake = max(free_stake(history, self.client.address), self.options.stake)
+        forming = _training_jobs(self.client, State.FORMING)
+        is_expected = any(training_terms(history, job_id).stake <= stake for job_id in forming)
+        return Pace.WORKING if is_expected and not self._pause_reason() else Pace.IDLE
 
     def _pause_reason(self) -> str:
         return self.options.pause_reason() if self.options.follow else ""
@@ -198,7 +209,6 @@ class JobFinder:
 
     async def _first_suitable(self) -> ChosenJob | None:
         """Try the open jobs, the skipped ones last, so that a broken job cannot starve the others."""
-        await asyncio.to_thread(self.client.history.refresh)
         jobs = await asyncio.to_thread(open_jobs, self.client, self.host.identity, self.search)
         for job_id in sorted(jobs, key=lambda each: self.retry_at.get(each, 0)):
             started = time.monotonic()
@@ -224,7 +234,7 @@ class JobFinder:
         self.attend(self._taken)
         spec, terms = await asyncio.to_thread(load_spec, self.client, self.host.ipfs, job_id)
         job = StoredJob(job_id, spec, terms)
-        is_new = not await asyncio.to_thread(registration.was_seated, self.client, job_id)
+        is_new = self.client.address not in registration.enrollment_of(self.client, job_id).seated_in
         dropped = DroppedJobs(self.options.folder, self.client)
         if is_new and self.options.job_id is not None:
             await asyncio.to_thread(dropped.discard, job_id)
@@ -279,10 +289,15 @@ class JobFinder:
 
     def _check_before_download(self, job_id: int, spec: TrainingSpec) -> int:
         """Check a job's terms, the stake and the disk, and return the bytes of the job's inputs that are missing."""
-        registration.require_offers_left(self.client, job_id)
-        registration.release_ended(self.client)
-        require_feasible(self.client, job_id, spec.steps * spec.global_batch)
-        registration.require_stake(self.client, job_id, self.options.planned_stake(self.client))
+        client = self.client
+        registration.require_offers_left(client, job_id)
+        held = registration.allocations(client.history, client.address)
+        if any(job_state(client.history, each).ended_at for each in held):
+            registration.release_ended(client)
+            client.history.refresh()
+        require_feasible(client, job_id, spec.steps * spec.global_batch)
+        staked = free_stake(client.history, client.address)
+        registration.require_stake(client, job_id, staked, self.options.planned_stake(client))
         inputs = disk.Inputs.of(spec, input_bytes(self.host.ipfs, spec))
         disk.require_room(self.host.store, trainer_disk_bytes(spec, inputs.nbytes), inputs)
         return inputs.missing_bytes(self.host.store)
@@ -301,8 +316,10 @@ class JobFinder:
         """
         tried: set[int] = set()
         allowance = PREFETCH_BYTES
+        updates = self.client.poller.subscribe()
         while True:
-            await asyncio.sleep(POLL_SECONDS)
+            with contextlib.suppress(HydraError):  # `_wait_for_job` reports it
+                await updates.next(Pace.IDLE)
             forming = set(_training_jobs(self.client, State.FORMING)) - tried
             if not forming or self.options.pause_reason():
                 continue
@@ -335,7 +352,7 @@ def _training_jobs(client: ChainClient, state: State) -> list[int]:
 
 
 def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> list[int]:
-    """Return the active jobs that have work or pay for this wallet. Blocking.
+    """Return the active jobs that have work or pay for this wallet. It sends no request.
 
     Jobs that this peer has in progress come first, because their quorum may depend on it; then those in which it
     could get a seat, as `search` ranks them; then those that only have pay.
@@ -343,16 +360,19 @@ def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> li
     in_progress = []
     unseated = {}
     finished = []
+    history = client.history
+    wallet = client.address
     for job_id in reversed(_training_jobs(client, State.ACTIVE)):
-        entry = client.training.trainer(job_id, client.address)
-        if entry.banned:
+        if history.latest(TrainerBanned, job_id=job_id, trainer=wallet):
             continue
-        has_steps_left = head_of(client.history, job_id).step < client.training.terms(job_id).steps
+        joined = history.latest(TrainerJoined, job_id=job_id, trainer=wallet)
+        was_seated = wallet in registration.enrollment_of(client, job_id).seated_in
+        has_steps_left = head_of(history, job_id).step < training_terms(history, job_id).steps
         occupancy = occupancy_of(client, job_id)
         if not has_steps_left:
-            if entry.was_seated:
+            if was_seated:
                 finished.append(job_id)
-        elif entry.was_seated and entry.peer_key == identity.public_key and client.address not in occupancy.waiting:
+        elif was_seated and joined and joined.peer_key == identity.public_key and wallet not in occupancy.waiting:
             in_progress.append(job_id)
         else:
             unseated[job_id] = occupancy
@@ -362,8 +382,8 @@ def open_jobs(client: ChainClient, identity: Identity, search: SeatSearch) -> li
 def require_feasible(client: ChainClient, job_id: int, samples: int) -> None:
     """Raise RegistrationError unless a job is open, can pay for `samples` and can form its first view."""
     registration.require_open(client, job_id)
-    job = client.escrow.job(job_id)
-    terms = client.training.terms(job_id)
+    job = job_state(client.history, job_id)
+    terms = training_terms(client.history, job_id)
     funds = job.reward - job.validator_fee
     pay = samples * terms.rate_per_sample
     if funds < pay:
@@ -385,7 +405,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
 
     Stake stays allocated until a job ends, even if the job stalls. A long one therefore needs the operator's choice.
     """
-    terms = client.training.terms(job_id)
+    terms = training_terms(client.history, job_id)
     remedy = f"to join it anyway, pass --job {job_id}"
     pay = int(3600 * samples_per_s * terms.rate_per_sample)
     if pay < min_pay:
@@ -395,7 +415,7 @@ def require_worthwhile(client: ChainClient, job_id: int, batch: int, samples_per
             remedy=remedy,
         )
     needed = batch / terms.min_trainers / samples_per_s
-    left = registration.seconds_left(client.escrow.job(job_id), chain_time(client.rpc))
+    left = registration.seconds_left(job_state(client.history, job_id), client.history.now)
     if left < needed:
         raise RegistrationError(f"it ends in {left} s", expected=f"{needed:.0f} s for a step", remedy=remedy)
     if left > MAX_UNATTENDED_DAYS * 86_400:

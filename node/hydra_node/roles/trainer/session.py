@@ -32,7 +32,7 @@ from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.head import LEAD_SEGMENTS, Head
 from hydra_node.protocol.jobs.job import swarm_id
-from hydra_node.roles.trainer.monitor import JobMonitor
+from hydra_node.roles.trainer.monitor import TICK_SECONDS, JobMonitor
 from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob
 from hydra_node.runner.journal import Journal, JournalStatus, PeerActivity, PeerJournals, protocol_of, serve_journal
@@ -324,7 +324,7 @@ class TrainingSession:
                 state = await self._sources.download_state(program, head.step, head.state, self._journal, threads)
                 if state is not None:
                     return state
-                await monitor.next_poll()
+                await asyncio.sleep(TICK_SECONDS)
 
         # If the head moves, the swarm has formed without this trainer.
         unwanted = monitor.until(lambda: monitor.head.step != head.step or self._should_stop())

@@ -16,7 +16,7 @@ from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs import pace
 from hydra_node.protocol.jobs.registration import has_joined, unallocated_stake
 from hydra_node.protocol.jobs.seats import free_stake, occupancy_of
-from hydra_node.roles.trainer.monitor import POLL_SECONDS
+from hydra_node.roles.trainer.monitor import TICK_SECONDS
 from tests.support.training import chaos
 from tests.support.training.trainers import (
     FIRST_TRAINER,
@@ -49,7 +49,7 @@ async def until(client: ChainClient, condition: Callable[[], object]) -> None:
             await asyncio.to_thread(client.history.refresh)
             if condition():
                 return
-            await asyncio.sleep(POLL_SECONDS)
+            await asyncio.sleep(TICK_SECONDS)
 
 
 async def open_two_jobs(world: World, seats: int) -> list[int]:

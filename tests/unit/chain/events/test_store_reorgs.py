@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import cast
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 from hypothesis import given, settings
@@ -15,7 +15,8 @@ from hypothesis import strategies as st
 
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import JobOpened
-from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord
+from hydra_node.chain.events import store as store_module
+from hydra_node.chain.events.logs import EventLog, LogRange, LogRecord, Tip
 from hydra_node.chain.events.store import EventStore
 
 DEPTH = 4
@@ -30,6 +31,8 @@ class Chain:
     visible: int | None = None
     """The highest block that the node exposes, or None for all."""
     made: int = 0
+    logs_behind: int = 0
+    """The number of newest blocks that a `glance` leaves out."""
     chunk: int = 5
     dies_after: int | None = None
     """The number of batches served before failing."""
@@ -70,8 +73,13 @@ class Chain:
     def head(self) -> int:
         return len(self.blocks) - 1 if self.visible is None else self.visible
 
-    def tip(self) -> tuple[int, str]:
-        return self.head(), self.block_hash(self.head()) or ""
+    def tip(self) -> Tip:
+        head = self.head()
+        made, logs = self.blocks[head]
+        return Tip(head, self.block_hash(head) or "", made, self.block_hash(head - 1) or "", bool(logs))
+
+    def glance(self, first: int, last: int) -> list[LogRecord]:
+        return self.records(first, last - self.logs_behind)
 
     def block_hash(self, number: int) -> str | None:
         return f"0x{self.blocks[number][0]:064x}" if number <= self.head() else None
@@ -194,6 +202,32 @@ def test_a_full_block_is_not_loaded_again_with_each_new_one(finality: int, monke
         store.refresh()
     assert held(store) == chain.events()
     assert load.call_count <= 5 * 10  # when it is new, and before and after the two moves that take the anchor past it
+
+
+@given(
+    steps=st.lists(st.tuples(st.integers(0, 9), st.integers(0, 2), st.integers(0, 3), st.integers(0, 9)), max_size=25)
+)
+@settings(max_examples=60, deadline=None)
+def test_polls_leave_no_gap_and_a_lagging_node_only_delays_them(
+    steps: list[tuple[int, int, int, int]], tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    path = tmp_path_factory.mktemp("events") / "events.sqlite"
+    chain = Chain()
+    stores = [opened(chain, path, finality=3), opened(chain, path, finality=3)]
+    with patch.object(store_module, "RECENT_BLOCKS", 10), patch.object(store_module, "MAX_LOADED_LOGS", 5):
+        for growth, logs, reorg, lag in steps:
+            chain.grow(growth, logs)
+            chain.replace(reorg, 1, logs)
+            chain.logs_behind = lag
+            store = stores[growth % 2]
+            store.poll()
+            assert held(store) == chain.events()[: len(held(store))]
+            assert len(held(store)) >= len(chain.events(chain.head() - lag))
+            if not lag:
+                store.refresh()
+                assert held(store) == chain.events()
+    for store in stores:
+        store.close()
 
 
 def test_final_events_require_confirmations() -> None:

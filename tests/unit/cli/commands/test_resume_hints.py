@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 import time
 from collections.abc import Iterator
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ import pytest
 from typer.testing import CliRunner
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.bindings.events import TrainingOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, Result
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import CampaignSummary, Projection, SubmissionSummary
@@ -28,6 +30,7 @@ from hydra_node.roles.sponsor import escrow
 from hydra_node.roles.sponsor.campaigns.follow import follow
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import quote
+from tests.support.events import FakeHistory, make_event
 from tests.support.systems import not_on_windows
 
 
@@ -120,9 +123,9 @@ def test_stake_hint_includes_the_wallet_name(name: str, command: str) -> None:
     client.__dict__ |= {
         "currency": HYDRA_TOKEN,
         "sender": SimpleNamespace(address="0x", wallet=SimpleNamespace(name=name)),
-        "stakes": SimpleNamespace(account_of=lambda *_: SimpleNamespace(active=0, allocated=0)),
-        "training": SimpleNamespace(terms=lambda _number: SimpleNamespace(stake=100 * 10**18)),
+        "_opening": threading.Lock(),
+        "_history": FakeHistory(make_event(TrainingOpened, job_id=2, terms=SimpleNamespace(stake=100 * 10**18))),
     }
     with pytest.raises(registration.RegistrationError) as refused:
-        registration.require_stake(client, 2)
+        registration.require_stake(client, 2, staked=0)
     assert refused.value.remedy == f"run: hydra-node stake {quote('100 HYDRA')} {command}"

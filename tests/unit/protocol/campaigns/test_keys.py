@@ -28,7 +28,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.protocol.campaigns import keys
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.keys import ItemAccess, get_access, is_revoked
-from tests.support.events import FakeHistory, make_event
+from tests.support.events import FakeHistory, fast_poller, make_event
 
 PAYLOAD = Cid.of(Multicodec.RAW, b"payload")
 SPONSOR, VALIDATOR, JUROR, STRANGER = ("0x" + digit * 40 for digit in "aBcD")
@@ -126,7 +126,6 @@ def test_key_ring_persists_keys_until_destroyed(tmp_path: Path) -> None:
 
 async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keys, "REVOCATION_SECONDS", 0.01)
-    monkeypatch.setattr(keys, "chain_time", lambda _rpc: 0)
     unpinned = asyncio.Event()
     loop = asyncio.get_running_loop()
     host: Any = SimpleNamespace(
@@ -136,8 +135,11 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
     )
     refreshed = asyncio.Semaphore(0)
     history: Any = FakeHistory(ACTIVE, REVEALED, revoked(7, deferred=False))
-    history.refresh = lambda: loop.call_soon_threadsafe(refreshed.release)
-    exchange = keys.KeyExchange(host, SimpleNamespace(history=history, rpc=None))  # type: ignore[arg-type]
+
+    def poll() -> None:
+        loop.call_soon_threadsafe(refreshed.release)
+
+    exchange = keys.KeyExchange(host, SimpleNamespace(history=history, poller=fast_poller(poll)))  # type: ignore[arg-type]
     exchange.ring.add(KeyRecord(PAYLOAD, 1, Keys.new()))
     (file,) = (tmp_path / KEYS_FOLDER).iterdir()
     damaged = file.with_name(file.name.replace(str(PAYLOAD), "damaged"))

@@ -31,8 +31,8 @@ def addresses(staked: list[str], *events: ContractEvent) -> list[str]:
     deposits = [make_event(Staked, role=Role.TRAINER, operator=wallet, amount=MINIMUM) for wallet in staked]
     client = SimpleNamespace(
         history=FakeHistory(*deposits, *events),
-        stakes=SimpleNamespace(min_validator_stake=lambda: MINIMUM),
-        training=SimpleNamespace(min_trainer_stake=lambda: MINIMUM, address=REGISTRY),
+        min_stakes=dict.fromkeys(Role, MINIMUM),
+        training=SimpleNamespace(address=REGISTRY),
         deployment=SimpleNamespace(chain_id=CHAIN),
     )
     return [f"{address.host} {address.port}" for address in announced_peers(cast(ChainClient, client))]

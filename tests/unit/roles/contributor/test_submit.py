@@ -7,13 +7,13 @@ import pytest
 
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.rpc import clock
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.roles.contributor import submit
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, commitment_of
+from tests.support.events import fast_poller
 
 
 async def test_forgotten_data_counts_as_a_new_submission(tmp_path: Path) -> None:
@@ -61,11 +61,12 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     client.address = client.submissions.address = "0x" + "11" * 20
     client.deployment.chain_id = 1
     client.history.find = find
+    client.history.now = 10
+    client.poller = fast_poller()
     client.submissions.deadlines.return_value = (10, 20)
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(work_end=20))
     monkeypatch.setattr(submit, "campaign_terms", MagicMock())
-    for module in (submit, clock):
-        monkeypatch.setattr(module, "chain_time", lambda _: 10)
+    monkeypatch.setattr(submit, "chain_time", lambda _: 10)
     host = MagicMock(directory=tmp_path)
     host.ipfs.add = cid_of
     submitter = Submitter(host, client, SecretStore(tmp_path), 1, print)

@@ -20,6 +20,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.selection import ChosenJob, JobFinder
 from hydra_node.roles.trainer.session import TrainingSession
 from hydra_node.runner.sandbox import JobSandbox
+from tests.support.events import FakeHistory, fast_poller
 from tests.support.training.digits import digits_spec
 
 
@@ -44,11 +45,11 @@ def make_trainer(
 
     state = SimpleNamespace(has_work=True, ended_at=ended_at)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: state)
-    monkeypatch.setattr("hydra_node.roles.trainer.monitor.POLL_SECONDS", 0.001)
+    monkeypatch.setattr("hydra_node.roles.trainer.monitor.TICK_SECONDS", 0.001)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.JobEarnings.follow_rounds", forever)
     monkeypatch.setattr(TrainingSession, "_build_swarm", build_swarm)
     monkeypatch.setattr(TrainingSession, "fetch_checkpoint", AsyncMock())
-    monkeypatch.setattr(JobMonitor, "_poll", AsyncMock())
+    monkeypatch.setattr(JobMonitor, "_read_history", MagicMock())
     monkeypatch.setattr(JobMonitor, "until_ended", forever)
     monkeypatch.setattr(Trainer, "_join", AsyncMock())
     monkeypatch.setattr(JobSandbox, "open", lambda *_: (None, None))
@@ -58,7 +59,7 @@ def make_trainer(
     options.workload = lambda *_, **__: MagicMock(omitted=0)
     finder = JobFinder(
         MagicMock(peer_id="me"),
-        MagicMock(),
+        MagicMock(poller=fast_poller()),
         options,
         lambda event: events.put_nowait((event.kind, event.message)),
     )
@@ -184,12 +185,11 @@ async def test_a_follower_outlasts_a_failed_search_but_takes_no_job_after_a_ban(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     trainer = MagicMock(idle=asyncio.Event(), run=AsyncMock(side_effect=BannedError("banned")))
-    monkeypatch.setattr("hydra_node.roles.trainer.selection.POLL_SECONDS", 0)
     monkeypatch.setattr(JobFinder, "_first_suitable", AsyncMock(side_effect=[WrongChainError("no"), "job", "job"]))
     monkeypatch.setattr(agent, "Trainer", lambda *_: trainer)
     options = TrainerOptions(tmp_path, follow=True)
     with pytest.raises(BannedError):
-        await agent.train(MagicMock(), MagicMock(), options, MagicMock())
+        await agent.train(MagicMock(), MagicMock(history=FakeHistory(), poller=fast_poller()), options, MagicMock())
     assert trainer.run.await_count == 1
 
 

@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.events import JobUpdated
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.events import Listener
 from hydra_node.roles.trainer.monitor import JobMonitor
-from tests.support.events import FakeHistory
+from tests.support.events import FakeHistory, fast_poller
 
 OUTAGE_SECONDS = 600.0
 SPEED = 500
@@ -63,8 +63,7 @@ def report_to(reported: list[tuple[str, str]]) -> Listener:
 
 
 def make_monitor(reported: list[tuple[str, str]], history: History) -> JobMonitor:
-    rpc = SimpleNamespace(w3=SimpleNamespace(eth=SimpleNamespace(get_block=lambda _: {"timestamp": 0})))
-    stub: Any = SimpleNamespace(history=history, rpc=rpc, deployment=SimpleNamespace(address=lambda _name: "0x"))
+    stub: Any = SimpleNamespace(history=history, poller=fast_poller(history.refresh))
     return JobMonitor(stub, 7, report_to(reported))
 
 

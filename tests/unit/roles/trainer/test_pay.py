@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
+from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened, TrainingOpened
 from hydra_node.chain.bindings.structs import Certificate, Result
 from hydra_node.protocol import settlements
 from hydra_node.roles.trainer import agent
@@ -35,7 +35,7 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
         make_event(Certified, block=3, job_id=7, certificate=Certificate(2 * STEPS, b"", b"", "")),
     )
     client = MagicMock(currency=HYDRA_TOKEN, address=ME, history=history)
-    client.training.terms().rate_per_sample = RATE
+    history.emit(TrainingOpened, job_id=7, terms=MagicMock(rate_per_sample=RATE))
     document = settlements.SettlementDocument([{"account": ME, "cumulative": paid}], steps=steps)
     monkeypatch.setattr(settlements, "read", lambda *_: document)
     monkeypatch.setattr(agent, "certified_samples", lambda *_: Counter(me=SAMPLES))

@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, Seated, TrainingOpened
-from hydra_node.chain.bindings.structs import Certificate
+from hydra_node.chain.bindings.events import Certified, JobOpened, JobUpdated, Seated, TrainerJoined, TrainingOpened
+from hydra_node.chain.bindings.structs import Certificate, TrainingTerms
 from hydra_node.chain.enums import Kind, State
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import in_background
@@ -27,7 +27,7 @@ from hydra_node.roles.trainer.selection import (
     require_worthwhile,
 )
 from hydra_node.roles.trainer.spreading import SeatSearch
-from tests.support.events import FakeHistory
+from tests.support.events import FakeHistory, fast_poller
 
 ME = Identity.generate()
 STEPS = 100
@@ -38,8 +38,11 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
     history = FakeHistory()
     for job, state in states.items():
         history.emit(JobOpened, job_id=job, kind=Kind.TRAINING)
-        history.emit(TrainingOpened, job_id=job, trainers=[], terms=SimpleNamespace(seats=4, min_trainers=2, stake=1))
+        history.emit(TrainingOpened, job_id=job, trainers=[], terms=TrainingTerms(1, 1, STEPS, 2, seats=4))
         history.emit(JobUpdated, job_id=job, job=SimpleNamespace(state=state))
+    for job, key in joined.items():
+        history.emit(TrainerJoined, job_id=job, trainer="0xMe", peer_key=key)
+        history.emit(Seated, job_id=job, trainers=["0xMe"], taken=[True])
     for job, step in reached.items():
         history.emit(Certified, job_id=job, certificate=Certificate(step, b"", b"", ""))
 
@@ -47,16 +50,9 @@ def chain(*, states: dict[int, State], joined: dict[int, bytes], reached: dict[i
         address="0xMe",
         currency=HYDRA_TOKEN,
         history=history,
-        escrow=SimpleNamespace(job=lambda job: SimpleNamespace(state=states[job])),
+        poller=fast_poller(),
         deployment=SimpleNamespace(chain_id=1),
-        training=SimpleNamespace(
-            address="0xRegistry",
-            trainer=lambda job, _wallet: SimpleNamespace(
-                banned=False, was_seated=job in joined, peer_key=joined.get(job, bytes(32))
-            ),
-            admits=lambda _job, _wallet: True,
-            terms=lambda _job: SimpleNamespace(steps=STEPS),
-        ),
+        training=SimpleNamespace(address="0xRegistry"),
     )
 
 
@@ -86,15 +82,14 @@ def test_unsuitable_jobs_are_refused(change: dict[str, int], message: str, monke
     job = SimpleNamespace(reward=110, validator_fee=10, work_end=9000, duration=9000, window=600, ended_at=0)
     vars(job).update(canceled_at=0, rate_per_sample=1, min_trainers=1, steps=10, stake=9, active=9, allocated=0)
     client = chain(states={}, joined={}, reached={})
-    client.rpc = client.escrow.job = client.training.terms = lambda _: job
-    client.stakes, client.command = SimpleNamespace(account_of=lambda *_: job), str
-    monkeypatch.setattr("hydra_node.protocol.jobs.registration.chain_time", lambda _: 0)
-    monkeypatch.setattr("hydra_node.protocol.jobs.registration.current_phase", lambda *_: "closed")
-    monkeypatch.setattr(selection, "chain_time", lambda _: 0)
+    client.history.emit(JobUpdated, job_id=1, job=job)
+    client.history.emit(TrainingOpened, job_id=1, terms=job, trainers=[])
+    client.command = str
+    monkeypatch.setattr("hydra_node.protocol.jobs.registration.last_phase", lambda *_: "closed")
 
     def check() -> None:
         require_feasible(client, 1, 100)
-        require_stake(client, 1)
+        require_stake(client, 1, job.active - job.allocated)
         require_worthwhile(client, 1, 10, 1.0, 3600)
 
     check()
@@ -119,13 +114,15 @@ def test_a_skipped_job_is_retried_ever_less_often(monkeypatch: pytest.MonkeyPatc
 async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(selection, "POLL_SECONDS", 0)
     monkeypatch.setattr(JobFinder, "_first_suitable", search := AsyncMock(side_effect=[None, job := MagicMock()]))
     availability, reports = MagicMock(), list[tuple[str, int]]()
     availability.current_pause_reason.side_effect = ["it is late", "it is late", "", ""]
     options = TrainerOptions(tmp_path, pause_reason=availability.current_pause_reason, follow=True)
     finder = JobFinder(
-        MagicMock(), MagicMock(), options, lambda event: reports.append((event.message, search.await_count))
+        MagicMock(),
+        chain(states={}, joined={}, reached={}),
+        options,
+        lambda event: reports.append((event.message, search.await_count)),
     )
     assert await finder.next_job() is job
     assert reports == [("taking no job while it is late", 0), ("waiting for a training job", 1)]
@@ -133,12 +130,17 @@ async def test_no_job_is_taken_outside_the_hours_and_the_reason_is_shown(
 
 async def test_a_pause_interrupts_the_trial_of_a_job(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     test_ended = threading.Event()
-    monkeypatch.setattr(selection, "POLL_SECONDS", 0.01)
     monkeypatch.setattr(selection, "open_jobs", lambda *_: [7])
     monkeypatch.setattr(selection, "load_spec", lambda *_: test_ended.wait())
     reason, attended = MagicMock(return_value=""), asyncio.Queue[set[int]]()
     options = TrainerOptions(tmp_path, pause_reason=reason, follow=True)
-    finder = JobFinder(MagicMock(), MagicMock(), options, MagicMock(), lambda jobs: attended.put_nowait(set(jobs)))
+    finder = JobFinder(
+        MagicMock(),
+        chain(states={}, joined={}, reached={}),
+        options,
+        MagicMock(),
+        lambda jobs: attended.put_nowait(set(jobs)),
+    )
 
     async def search() -> None:
         await finder.next_job()

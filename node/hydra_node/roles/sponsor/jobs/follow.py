@@ -6,7 +6,7 @@ import statistics
 from collections.abc import Sequence
 from functools import lru_cache, partial
 
-from hydra_node.chain.bindings.events import Certified
+from hydra_node.chain.bindings.events import Certified, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Job, TrainingTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -143,7 +143,7 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
     """Report each change of a training job's phase and of its certified steps, until it has ended."""
     spec = await fetch_spec(client, ipfs, job)
     name = display_name(Kind.TRAINING, job, job_title(spec) if spec else "")
-    terms = await asyncio.to_thread(client.training.terms, job)
+    terms = lifecycle.training_terms(client.history, job)
     progress = JobProgress(terms.steps, spec.inner_steps if spec else 1)
     pay_at: int | None = None
     seen = 0
@@ -151,18 +151,19 @@ async def _report_progress(client: ChainClient, ipfs: IpfsClient, job: int, repo
     loss_of = lru_cache(maxsize=1)(partial(_training_loss, ipfs))
 
     def news(state: Job) -> bool:
-        return bool(state.ended_at) or client.history.count != seen
+        return bool(state.ended_at) or client.history.changes != seen
 
     while not lifecycle.job_state(client.history, job).ended_at:
-        seen = client.history.count
-        phase = await asyncio.to_thread(current_phase, client, job)
+        seen = client.history.changes
+        phase = lifecycle.last_phase(client.history, job)
         steps = 0
         for certified in client.history.find(Certified, job_id=job):
             steps = certified.certificate.step
             progress.observe(steps, certified.timestamp)
-        latest = await asyncio.to_thread(client.settlements.round, job)
-        if latest.closing and latest.appeal_end:
-            pay_at = latest.appeal_end
+        closing = client.history.latest(RoundOpened, job_id=job, closing=True)
+        proposed = client.history.latest(ResultProposed, job_id=job)
+        if closing and proposed and proposed.round == closing.round:
+            pay_at = proposed.appeal_end
         certifications = head_of(client.history, job).certifications
         loss = await asyncio.to_thread(loss_of, certifications[-1]) if certifications else None
         text = progress.describe(phase, pay_at, loss)

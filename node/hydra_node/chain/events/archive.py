@@ -1,0 +1,130 @@
+"""The events that no reorg will replace, which stay in the event store's file until a query asks for them.
+
+A network's past has hundreds of thousands of events, of which a node needs a few hundred. SQLite indexes the topics of
+the raw logs, so a query decodes only its own matches. Neither the time to start nor the memory depends on the rest.
+"""
+
+import json
+import sqlite3
+import sys
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass
+from typing import Any
+
+from hydra_node.chain.bindings.base import ContractEvent
+from hydra_node.chain.events.layouts import layout_of
+from hydra_node.chain.events.logs import LogRecord
+
+_PAGE_ROWS = 256
+# The indexes hold only the end of each topic. A decoded event is compared in full, so a collision costs only time.
+_KEY_DIGITS = 16
+
+
+def _key(topic: int, table: str = "") -> str:
+    return f"substr(json_extract({table}raw, '$.topics[{topic}]'), -{_KEY_DIGITS})"
+
+
+INDEXES = f"""
+CREATE INDEX IF NOT EXISTS by_topic_0 ON logs ({_key(0)});
+CREATE INDEX IF NOT EXISTS by_topic_1 ON logs ({_key(0)}, {_key(1)});
+CREATE INDEX IF NOT EXISTS by_topic_2 ON logs ({_key(0)}, {_key(2)});
+CREATE INDEX IF NOT EXISTS by_topic_3 ON logs ({_key(0)}, {_key(3)}) WHERE {_key(3)} IS NOT NULL;
+"""
+"""The script that creates the indexes of the table `logs`."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Filter:
+    """The SQL that selects some logs: an `INDEXED BY` clause or nothing, a condition, and the condition's values."""
+
+    index: str = ""
+    condition: str = "1"
+    values: tuple[object, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The stored events up to and including `last_block`.
+
+    Attributes:
+        reading: Lends a connection to the file.
+        decode: Returns a log's event, or None if it has no binding.
+    """
+
+    last_block: int
+    reading: Callable[[], AbstractContextManager[sqlite3.Connection]]
+    decode: Callable[[LogRecord], ContractEvent | None]
+
+    def all(self, first_block: int) -> Iterator[ContractEvent]:
+        """Yield all events from a block on, in chain order."""
+        return self._read(_Filter(), first_block, self.last_block)
+
+    def matching(
+        self, kind: type[ContractEvent], values: Mapping[str, Hashable], blocks: range, *, newest_first: bool = False
+    ) -> Iterator[ContractEvent]:
+        """Yield the events of some blocks that have these values, in chain order or in its reverse."""
+        last = min(blocks.stop - 1, self.last_block)
+        if blocks.start > last:
+            return
+        for event in self._read(_filter_for(kind, values), blocks.start, last, newest_first=newest_first):
+            if type(event) is kind and all(getattr(event, name) == value for name, value in values.items()):
+                yield event
+
+    def unpaired(self, opening: type[ContractEvent], closing: type[ContractEvent]) -> list[ContractEvent]:
+        """Return the `opening` events whose first field, such as a job's ID, is that of no `closing` event."""
+        # The unary plus keeps SQLite from using the outer table's index for the inner comparison.
+        condition = f"""{_key(0)} = ? AND NOT EXISTS (
+            SELECT 1 FROM logs AS later INDEXED BY by_topic_1
+            WHERE {_key(0, "later.")} = ? AND {_key(1, "later.")} = +{_key(1, "logs.")} AND +later.block <= ?
+        )"""  # noqa: S608  it has no outside text
+        values = (_signature_key(opening), _signature_key(closing), self.last_block)
+        return list(self._read(_Filter("INDEXED BY by_topic_0", condition, values), 0, self.last_block))
+
+    def first_after(self, time: float) -> ContractEvent | None:
+        """Return the first event later than a chain time. It walks back from the newest, so suits recent times."""
+        query = "SELECT block FROM logs WHERE block <= ? AND timestamp <= ? ORDER BY block DESC LIMIT 1"
+        with self.reading() as db:
+            earlier = db.execute(query, (self.last_block, time)).fetchone()
+        return next(self.all(earlier[0] + 1 if earlier else 0), None)
+
+    def _read(self, chosen: _Filter, first: int, last: int, *, newest_first: bool = False) -> Iterator[ContractEvent]:
+        """Yield events page by page. No cursor stays open between pages, since the caller may query meanwhile."""
+        if newest_first:
+            rest, order = "(block, position) < (?, ?) AND block >= ?", "block DESC, position DESC"
+            place, limit = (last, sys.maxsize), first
+        else:
+            rest, order = "(block, position) > (?, ?) AND block <= ?", "block, position"
+            place, limit = (first, -1), last
+        query = f"SELECT * FROM logs {chosen.index} WHERE {chosen.condition} AND {rest} ORDER BY {order} LIMIT ?"  # noqa: S608
+        count = 1  # most callers want only the first
+        while True:
+            with self.reading() as db:
+                rows: Sequence[Any] = db.execute(query, (*chosen.values, *place, limit, count)).fetchall()
+            for _, _, timestamp, raw in rows:
+                if event := self.decode(LogRecord(json.loads(raw), timestamp)):
+                    yield event
+            if len(rows) < count:
+                return
+            place = rows[-1][:2]
+            count = _PAGE_ROWS
+
+
+def _signature_key(kind: type[ContractEvent]) -> str:
+    return layout_of(kind).signature.hex()[-_KEY_DIGITS:]
+
+
+def _filter_for(kind: type[ContractEvent], values: Mapping[str, Hashable]) -> _Filter:
+    """Return a filter that passes all logs with these values, and few others."""
+    layout = layout_of(kind)
+    words = {name: word for name, value in values.items() if (word := layout.word_of(name, value))}
+    conditions = {f"{_key(0)} = ?": _signature_key(kind)}
+    topic = 0
+    # A job has fewer events than a wallet, and a role is shared by half of them.
+    indexed = sorted(words.keys() & layout.topics.keys() - {"role"}, key=lambda name: name != "job_id")
+    if indexed:
+        topic = 1 + list(layout.topics).index(indexed[0])
+        conditions[f"{_key(topic)} = ?"] = words.pop(indexed[0])[-_KEY_DIGITS:]
+    # Searching the text spares the decoding of logs that cannot match.
+    condition = " AND ".join([*conditions, *["instr(raw, ?)"] * len(words)])
+    return _Filter(f"INDEXED BY by_topic_{topic}", condition, (*conditions.values(), *words.values()))
