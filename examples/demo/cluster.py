@@ -114,6 +114,7 @@ class Cluster(Supervisor):
         chain: str = "embedded",
         listen: str = "",
         cleanup: bool = False,
+        parameters: Parameters = PARAMETERS,
     ) -> AsyncIterator[Self]:
         """Start the network and fund the participants. All processes are stopped on exit.
 
@@ -126,6 +127,7 @@ class Cluster(Supervisor):
             chain: A key of `chains.PROGRAMS`, or the URL of a running chain with developer accounts.
             listen: HOST:PORT of the bootstrap peer; loopback by default.
             cleanup: Whether to delete the large directories of trainers and validators on exit.
+            parameters: The deployment's limits and delays.
         """
         self = cls(folder, trainers, validators, listener)
         workers = [node.name for node in (*trainers, *validators)]
@@ -137,7 +139,7 @@ class Cluster(Supervisor):
             bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
             await self.spawn(bootstrap, NODE, "volunteer", "start", "--no-train", "--foreground")
             rpc_url = await self._start_chain(chain)
-            await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others])
+            await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others], parameters)
             peer = await self.event("serve", "serving")
             self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
             network_file.write(self.folder, rpc_url, (peer["address"],))
@@ -212,16 +214,16 @@ class Cluster(Supervisor):
         await self.until(lambda: chains.probe_chain_id(command.rpc_url), "the chain's first response")
         return command.rpc_url
 
-    def _deploy(self, chain: str, rpc_url: str, names: Sequence[str]) -> None:
+    def _deploy(self, chain: str, rpc_url: str, names: Sequence[str], parameters: Parameters) -> None:
         """Deploy the contracts, and create and fund a wallet for each name."""
         rpc = Rpc(rpc_url)
         path = self.folder / "deployment.json"
         deployer = Wallet.from_key(dev_accounts(chains.DEV_MNEMONIC, 1)[0].key)
         sender = Sender(rpc, deployer, self.folder / "deployer")
         if chain == "ganache":
-            brownie.deploy(rpc_url, path, PARAMETERS, self.folder)
+            brownie.deploy(rpc_url, path, parameters, self.folder)
         else:
-            deploy(rpc, sender, path, PARAMETERS)
+            deploy(rpc, sender, path, parameters)
         self.client = ChainClient(rpc, Deployment.load(path))
         self.client.deployment.check(rpc)
         self.addresses = {name: _create_wallet(self.folder / name) for name in names}

@@ -6,7 +6,7 @@ import logging
 import time
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum, auto
 from functools import cached_property
 from pathlib import Path
@@ -68,6 +68,7 @@ class DutyList:
     _folder: Path
     _client: ChainClient
     _account: str
+    _unfinished: tuple[object, list[Duty]] = field(default=(None, []), init=False)  # and the history's `changes` then
 
     @cached_property
     def _done(self) -> Path:
@@ -76,6 +77,15 @@ class DutyList:
 
     def pending(self) -> list[Duty]:
         """Return the unfinished duties, as of the history's last refresh or poll. Blocking."""
+        changes = self._client.history.changes
+        seen, duties = self._unfinished
+        if changes != seen:
+            duties = self._all()
+        duties = [duty for duty in duties if not self._marker(duty).exists()]
+        self._unfinished = (changes, duties)
+        return duties
+
+    def _all(self) -> list[Duty]:
         history = self._client.history
         account = self._account
         left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
@@ -86,8 +96,7 @@ class DutyList:
             Involvement.CONTRIBUTOR: [event.job_id for event in commits],
             Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
-        duties = {Duty(job, role) for role, found in jobs.items() for job in found}
-        return sorted(duty for duty in duties if not self._marker(duty).exists())
+        return sorted({Duty(job, role) for role, found in jobs.items() for job in found})
 
     def finish(self, duty: Duty) -> None:
         private_directory(self._done)

@@ -26,10 +26,10 @@ def _key(topic: int, table: str = "") -> str:
 
 
 INDEXES = f"""
-CREATE INDEX IF NOT EXISTS by_topic_0 ON logs ({_key(0)});
-CREATE INDEX IF NOT EXISTS by_topic_1 ON logs ({_key(0)}, {_key(1)});
-CREATE INDEX IF NOT EXISTS by_topic_2 ON logs ({_key(0)}, {_key(2)});
-CREATE INDEX IF NOT EXISTS by_topic_3 ON logs ({_key(0)}, {_key(3)}) WHERE {_key(3)} IS NOT NULL;
+CREATE INDEX IF NOT EXISTS by_topic_0 ON logs ({_key(0)}, block, position);
+CREATE INDEX IF NOT EXISTS by_topic_1 ON logs ({_key(0)}, {_key(1)}, block, position);
+CREATE INDEX IF NOT EXISTS by_topic_2 ON logs ({_key(0)}, {_key(2)}, block, position) WHERE {_key(2)} IS NOT NULL;
+CREATE INDEX IF NOT EXISTS by_topic_3 ON logs ({_key(0)}, {_key(3)}, block, position) WHERE {_key(3)} IS NOT NULL;
 """
 """The script that creates the indexes of the table `logs`."""
 

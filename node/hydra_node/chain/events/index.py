@@ -71,6 +71,7 @@ class EventIndex:
         self._tables: dict[type[ContractEvent], dict[tuple[str, ...], _Table]] = {}
         # By query, and then by the position of the last event that the state includes.
         self._states: dict[Hashable, LRUCache[_Position, Any]] = {}
+        self._used: set[Hashable] = set()  # the queries of `_states` that were made since the archive last grew
         self._answers: LRUCache[tuple[object, ...], list[Any]] = LRUCache(_REMEMBERED_EVENTS, _weight)
 
     @property
@@ -157,6 +158,7 @@ class EventIndex:
             query = (rule, args, frozenset(values.items()))
             if query not in self._states:
                 self._states[query] = LRUCache(SAVED_STATES)
+            self._used.add(query)
             saved = self._states[query]
             reached = max((position for position in saved if position <= last), default=_START)
             state: S = saved.get(reached, rule.initial)
@@ -171,13 +173,23 @@ class EventIndex:
     def replace_all(self, archive: Archive | None, events: Sequence[ContractEvent], final_block: int) -> None:
         """Forget everything, and continue with an archive and the events after it. Queries see all of it or none."""
         with self._index_lock:
-            self._archive = archive
-            self._events.clear()
-            self._tables.clear()
             self._states.clear()
-            self._answers.clear()
-            self._changes += 1
-            self.replace_from(0, events, final_block)
+            self._begin_after(archive, events, final_block)
+
+    def extend_archive(self, archive: Archive) -> None:
+        """Drop the events that a longer archive has from memory, and the states that nobody asks for any more."""
+        with self._index_lock:
+            self._states = {query: saved for query, saved in self._states.items() if query in self._used}
+            self._begin_after(archive, self._events[self._offset_of(archive.last_block + 1) :], self._final_block)
+
+    def _begin_after(self, archive: Archive | None, events: Sequence[ContractEvent], final_block: int) -> None:
+        self._archive = archive
+        self._events = []
+        self._tables.clear()
+        self._used.clear()
+        self._answers.clear()
+        self._changes += 1
+        self.replace_from(0, events, final_block)
 
     def replace_from(self, first_block: int, events: Sequence[ContractEvent], final_block: int) -> None:
         """Replace the events from a block after the archive on, and note the last final block, all at once."""

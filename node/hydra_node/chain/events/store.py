@@ -15,7 +15,7 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from hydra_node.chain.bindings.base import ContractEvent
@@ -28,8 +28,8 @@ from hydra_node.errors import HydraError
 from hydra_node.system import filesystem
 
 DEPTH = 64
-MAX_LOADED_LOGS = 1_000
-"""How many logs below the anchor stay in memory before all of them are left to the archive."""
+MAX_LOADED_EVENTS = 1_000
+"""How many events below the anchor stay in memory before all of them are left to the archive."""
 _REMEMBERED_TIPS = 4
 _POLLED_DEPTHS = 4  # that the anchor falls behind before a poll spends requests on moving it
 _SCHEMA = """
@@ -37,7 +37,7 @@ PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS logs (
     block INTEGER NOT NULL, position INTEGER NOT NULL, timestamp INTEGER NOT NULL, raw TEXT NOT NULL,
     PRIMARY KEY (block, position)
-) WITHOUT ROWID;
+);
 CREATE TABLE IF NOT EXISTS progress (
     only INTEGER PRIMARY KEY CHECK (only = 1), next INTEGER NOT NULL, generation INTEGER NOT NULL,
     anchor INTEGER NOT NULL, anchor_hash TEXT NOT NULL
@@ -87,7 +87,6 @@ class EventStore(EventIndex):
             self._db = _open_file(path, schema) if path else open_database(None, schema)
             # Queries have their own connection, since the other one may wait for another process.
             self._reader = open_database(path, "") if path else None
-        self._archived = log.first - 1  # the last block that is not in memory
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
         self._head = -1  # of the refresh that is under way
@@ -267,11 +266,10 @@ class EventStore(EventIndex):
         self._log.observe(progress.next - 1)
         fixed = progress.anchor if progress.anchor_hash else self._log.first - 1
         final_block = self._head - self._finality
-        if self._loaded is None or self._loaded[0] != progress.generation or self._holds_too_much(fixed):
+        if self._loaded is None or self._loaded[0] != progress.generation:
             archive = Archive(fixed, self._reading, self._log.event) if self._reader else None
             start = fixed + 1 if archive else self._log.first
             self.replace_all(archive, self._decode_from(start, ()), final_block)
-            self._archived = start - 1
         else:
             start = self._loaded[1] + 1
             # A refresh skips the blocks that this process has found unchanged, and those below the anchor. So only if
@@ -279,14 +277,9 @@ class EventStore(EventIndex):
             if progress.anchor_hash and self._loaded[1] == progress.anchor:
                 start = max(start, first_read)
             self.replace_from(start, self._decode_from(start, self.all(start)), final_block)
+            if self._archive and self._offset_of(fixed + 1) > MAX_LOADED_EVENTS:
+                self.extend_archive(replace(self._archive, last_block=fixed))
         self._loaded = (progress.generation, fixed)
-
-    def _holds_too_much(self, fixed: int) -> bool:
-        """Return whether it is time to leave the blocks up to `fixed` to the archive."""
-        if self._reader is None or (self._loaded and self._loaded[1] == fixed):
-            return False
-        query = "SELECT 1 FROM logs WHERE block > ? AND block <= ? LIMIT 1 OFFSET ?"
-        return bool(self._db.execute(query, (self._archived, fixed, MAX_LOADED_LOGS)).fetchall())
 
     def _decode_from(self, start: int, loaded: Iterable[ContractEvent]) -> list[ContractEvent]:
         query = "SELECT raw, timestamp FROM logs WHERE block >= ? ORDER BY block, position"

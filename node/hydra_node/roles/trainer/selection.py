@@ -193,10 +193,11 @@ class JobFinder:
     def _pace(self) -> Pace:
         """Hurry while a job that this wallet can afford is forming, since its first roster is drawn soon after."""
         history = self.client.history
-        stake = max(free_stake(history, self.client.address), self.options.stake)
-        forming = _training_jobs(self.client, State.FORMING)
-        is_expected = any(training_terms(history, job_id).stake <= stake for job_id in forming)
-        return Pace.WORKING if is_expected and not self._pause_reason() else Pace.IDLE
+        stakes = [training_terms(history, job_id).stake for job_id in _training_jobs(self.client, State.FORMING)]
+        if not stakes or self._pause_reason():
+            return Pace.IDLE
+        is_affordable = min(stakes) <= self.options.stake or min(stakes) <= free_stake(history, self.client.address)
+        return Pace.WORKING if is_affordable else Pace.IDLE
 
     def _pause_reason(self) -> str:
         return self.options.pause_reason() if self.options.follow else ""

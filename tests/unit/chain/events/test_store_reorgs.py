@@ -214,7 +214,7 @@ def test_polls_leave_no_gap_and_a_lagging_node_only_delays_them(
     path = tmp_path_factory.mktemp("events") / "events.sqlite"
     chain = Chain()
     stores = [opened(chain, path, finality=3), opened(chain, path, finality=3)]
-    with patch.object(store_module, "RECENT_BLOCKS", 10), patch.object(store_module, "MAX_LOADED_LOGS", 5):
+    with patch.object(store_module, "RECENT_BLOCKS", 10), patch.object(store_module, "MAX_LOADED_EVENTS", 5):
         for growth, logs, reorg, lag in steps:
             chain.grow(growth, logs)
             chain.replace(reorg, 1, logs)
