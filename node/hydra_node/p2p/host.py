@@ -29,6 +29,7 @@ from hydra_node.system import filesystem
 API_FILE = "api"
 """Owner-only file in the data directory that holds the Kubo RPC URL, with its secret, while the host runs."""
 ADDRESS_FILE = "address"
+KEY_FILE = "peer.key"
 MAX_SAVED_PEERS = 16  # from which a guest bootstraps
 
 
@@ -71,6 +72,7 @@ class Host:
         *,
         listen: str = "",
         bootstrap: Sequence[str] = (),
+        identity: Identity | None = None,
         guest: bool = False,
         upload_limit: float | None = None,
         read_quota: Callable[[], int | None] = lambda: None,
@@ -83,6 +85,7 @@ class Host:
             directory: Data directory for the key, the peer store and blocks.
             listen: `HOST:PORT`; port 0 picks a free one. The default is reachable by the bootstrap or saved peers.
             bootstrap: Multiaddrs of bootstrap peers, which may still be offline.
+            identity: The peer key. Default: the directory's key file, which is created if necessary.
             guest: Share the block store with the directory's node, which may be running, under a temporary peer key.
                 A guest also bootstraps from that node and its peers, and leaves the store's maintenance to it.
             upload_limit: Total block upload rate in bytes per second, or None for unlimited.
@@ -104,8 +107,8 @@ class Host:
             ipfs_api = os.environ.get("HYDRA_IPFS_API")
         state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
-        owner = Identity.load_or_create(directory / "peer.key")
-        identity = Identity.generate() if guest else owner
+        if identity is None:
+            identity = Identity.generate() if guest else Identity.load_or_create(directory / KEY_FILE)
         store = BlockStore(directory / "store", read_quota)
 
         async with contextlib.AsyncExitStack() as stack:
@@ -122,6 +125,7 @@ class Host:
             fetch: TimedFetch = exchange.fetch
             fetch_leaves: FetchLeaves = Downloads(store, exchange).fetch_leaves
             if ipfs_api:
+                owner = Identity.load_or_create(directory / KEY_FILE)  # names the directory, whichever key runs in it
                 bridge = KuboBridge(ipfs_api, store, owner.peer_id, fetch, fetch_leaves)
                 await stack.enter_async_context(bridge.running())
                 fetch = bridge.fetch

@@ -104,6 +104,11 @@ class Identity:
         return cls(Ed25519PrivateKey.generate())
 
     @classmethod
+    def from_seed(cls, seed: bytes) -> Self:
+        """Return the identity whose private key is these 32 secret bytes."""
+        return cls(Ed25519PrivateKey.from_private_bytes(seed))
+
+    @classmethod
     def load_or_create(cls, path: Path) -> Self:
         """Load an identity, creating it first if necessary. Concurrent callers all get the same key.
 

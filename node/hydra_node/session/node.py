@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import random
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,7 +20,8 @@ from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.events import InBackground, Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
-from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.tasks import TaskOwner, in_background
+from hydra_node.session import peer_key
 from hydra_node.session.config import InvalidConfigError, read_setting
 from hydra_node.session.election import Candidate
 from hydra_node.session.registry import Rank, Registration, register
@@ -29,6 +31,7 @@ from hydra_node.system import filesystem, terminal
 if TYPE_CHECKING:
     from hydra_node.ipfs.blockstore.store import BlockStore
     from hydra_node.p2p.host import Host
+    from hydra_node.p2p.identity import Identity
     from hydra_node.p2p.node.peer import PeerOptions
 
 
@@ -45,11 +48,11 @@ class WalletNode:
 
     @property
     def folder(self) -> Path:
-        """The data directory, which holds blocks, the peer key, secrets and journals."""
+        """The data directory, which holds blocks, secrets and journals."""
         config = self.session.config
         folder = config.data_dir or config.home / "nodes" / self.session.wallet_name
-        # A link's network can mimic another's jobs. With a common directory, it could have the peer key sign a step
-        # that is slashed in the other, or obtain the other's sealed ballots and data keys.
+        # A link's network can mimic another's jobs. With a common directory, it could obtain the other's sealed
+        # ballots and data keys.
         network = self.session.joined_network
         if network is None or folder.name == network:  # child processes are given the full path
             return folder
@@ -103,17 +106,23 @@ class WalletNode:
     async def exclusive(
         self, client: ChainClient, options: PeerOptions | None = None, *, keys: bool = False, is_protected: bool = False
     ) -> AsyncIterator[tuple[Host, Registration]]:
-        """Take the node over for a role that needs its peer key. Raises DirectoryBusyError if another one has it.
+        """Take the node over for a role that needs the wallet's peer key.
 
         Yields the node, and the registration in which a trainer publishes its jobs. Arguments are as for `running`
         and `ProcessRecord`.
+
+        Raises:
+            DirectoryBusyError: Another such role runs in this data directory.
+            WalletInUseError: One runs elsewhere, at the start or later.
         """
         with self._register(Rank.EXCLUSIVE, client) as me:
             me.update(is_protected=is_protected)
-            candidate = Candidate(self.folder, me, partial(self.running, client, options, keys=keys))
+            start = partial(self.running, client, options, keys=keys, is_named=True)
+            candidate = Candidate(self.folder, me, start)
             async with candidate.run_election():
                 assert candidate.host is not None
-                yield candidate.host, me
+                async with in_background(peer_key.watch(candidate.host, partial(self.guest, client))):
+                    yield candidate.host, me
 
     @contextlib.asynccontextmanager
     async def running(
@@ -122,17 +131,19 @@ class WalletNode:
         options: PeerOptions | None = None,
         *,
         keys: bool = True,
+        is_named: bool = False,
         on_idle: Callable[[], None] = lambda: None,
     ) -> AsyncIterator[Host]:
         """Run the node. With `client`, it also performs the wallet's duties and, with `keys`, serves sealed data.
 
-        Without `options`, it relays for nobody, since it probably runs in a home.
+        Without `options`, it relays for nobody, since it probably runs in a home. A node `is_named` if the chain
+        knows it by its peer key; see `peer_key`.
         """
         from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
 
         tasks = TaskOwner()
-        async with self._peer(client, options or PeerOptions(relay_limit=0)) as host:
+        async with self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named) as host:
             try:
                 if client is not None:
                     if keys:
@@ -184,9 +195,29 @@ class WalletNode:
     def _with(self, **settings: Any) -> WalletNode:
         return WalletNode(replace(self.session, config=replace(self.session.config, **settings)))
 
+    async def _choose_identity(self, client: ChainClient | None, *, is_named: bool) -> Identity | None:
+        """Return the node's peer key, or None for the key file of a node without a wallet. Raises WalletInUseError."""
+        from hydra_node.protocol.jobs import rendezvous
+
+        if client is None or client.sender is None:
+            return None
+        if not is_named and not self.session.config.announce:
+            return peer_key.local_identity(client, self.folder)
+
+        identity = peer_key.wallet_identity(client)
+        announced = await asyncio.to_thread(rendezvous.announced_peers, client)
+        own = [each for each in announced if each.peer_id == identity.peer_id]
+        others = [str(each) for each in announced if each not in own]
+        # A guest would discover these by itself, but only after its first lookup had found nothing.
+        entries = random.sample(others, min(len(others), rendezvous.MAX_BOOTSTRAP_PEERS))
+        async with self._with(bootstrap=(*self.session.bootstrap(), *entries)).guest(client) as guest:
+            published = await guest.node.resolve(identity.peer_id)
+            await peer_key.require_unused(guest, identity.peer_id, [*published, *own])
+        return identity
+
     @contextlib.asynccontextmanager
     async def _peer(
-        self, client: ChainClient | None, options: PeerOptions, *, guest: bool = False
+        self, client: ChainClient | None, options: PeerOptions, *, guest: bool = False, is_named: bool = False
     ) -> AsyncIterator[Host]:
         """With `client`, also discover peers on chain, and publish this node's address there if `announce` is set."""
         from hydra_node.p2p.host import Host, default_listen_address, parse_listen
@@ -211,6 +242,7 @@ class WalletNode:
             self.folder,
             listen=listen,
             bootstrap=peers,
+            identity=None if guest else await self._choose_identity(client, is_named=is_named),
             guest=guest,
             upload_limit=upload_limit and upload_limit * 1e6,
             read_quota=_follow_disk_limit(config.home),

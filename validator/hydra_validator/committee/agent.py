@@ -10,6 +10,7 @@ a ballot between commit and reveal, and the disk space that it has reserved.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn, TypeVar, TypeVarTuple
 
@@ -75,6 +76,7 @@ class JobAgent:
         self._compute_seconds: float | None = None
         self._checks: dict[int, Opinion] = {}  # by vote
         self._weights: dict[int, int] = {}  # by jury vote
+        self._recomputed: dict[events.BallotCommitted, Ballot] = {}
         self._round_due: tuple[object, int] | None = None  # the events that it follows from, and a chain time
         self._asked_at: dict[str, int] = {}  # the head at which each question was last put to the chain
         self._notified: set[str] = set()
@@ -346,31 +348,58 @@ class JobAgent:
         current = partial(schedule, self._history, opened)
         sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
         if sealed is None:
-            proposed = self._find(events.ResultProposed, round=opened.round)
-            contested = proposal_of(self._history, proposed[0]) if proposed else None
-            work = partial(self._assess_then, self._ballot, inputs_of(self._history, vote_id), contested)
             try:
+                work = partial(self._compute_ballot, opened)
                 ballot = await self._in_time(work, current().report_end, lambda: current().commit_end)
             except UnsuitableJobError as error:
                 ballot = ABSTENTION
                 self._notify(Notice(f"abstaining, which forfeits the fee: {error}", ValidatorTopic.ABSTAINED), opened)
-            sealed = SealedBallot(ballot, SecretStore.new_salt())
+            sealed = SealedBallot.seal(self._client, opened, ballot)
             # The ballot is on disk before its commitment is sent, and a retry reuses it. A validator may commit only
-            # once, so after a crash it could not reveal without this salt.
+            # once, so after a crash it would have to compute the same ballot in the reveal phase.
             await self._watch.call(sealed.save, self._secrets, self._key(opened))
         if await self._send(self._client.voting, "commit", vote_id, sealed.commitment(self._client, vote_id)):
             self._notify(Notice("committed", ValidatorTopic.COMMITTED), opened)
+
+    async def _compute_ballot(self, opened: events.VoteOpened) -> Ballot:
+        proposed = self._find(events.ResultProposed, round=opened.round)
+        contested = proposal_of(self._history, proposed[0]) if proposed else None
+        return await self._assess_then(self._ballot, inputs_of(self._history, opened.vote_id), contested)
 
     async def _ballot(self, inputs: VoteInputs, contested: ProposedResult | None) -> Ballot:
         """Return the honest ballot."""
         return await self._judge.ballot(inputs, contested)
 
+    async def _committed_ballot(self, opened: events.VoteOpened) -> SealedBallot | None:
+        """Return the ballot that opens this wallet's commitment, which another machine may have sent."""
+        (committed,) = self._history.find(events.BallotCommitted, vote_id=opened.vote_id, validator=self._me)
+
+        def first_match(*ballots: Ballot) -> SealedBallot | None:
+            for ballot in ballots:
+                sealed = SealedBallot.seal(self._client, opened, ballot)
+                if sealed.commitment(self._client, opened.vote_id) == committed.commitment:
+                    return sealed
+            return None
+
+        stored = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
+        if found := first_match(ABSTENTION, stored.ballot if stored else ABSTENTION):
+            return found
+        if committed not in self._recomputed:
+            current = partial(schedule, self._history, opened)
+            work = partial(self._compute_ballot, opened)
+            try:
+                ballot = await self._in_time(work, current().commit_end, lambda: current().reveal_end)
+            except UnsuitableJobError:
+                ballot = ABSTENTION
+            self._recomputed[committed] = ballot
+        honest = self._recomputed[committed]
+        return first_match(honest, replace(honest, witness=0))  # the first machine may have had no time for a witness
+
     async def _reveal(self, opened: events.VoteOpened) -> None:
-        sealed = await self._watch.call(SealedBallot.load, self._secrets, self._key(opened))
+        sealed = await self._committed_ballot(opened)
         if sealed is None:
-            self._notify_once(
-                Notice("cannot reveal: the ballot is not in this data directory", ValidatorTopic.BALLOT_LOST), opened
-            )
+            text = "cannot reveal: the ballot is not in this data directory, and could not be computed again"
+            self._notify_once(Notice(text, ValidatorTopic.BALLOT_LOST), opened)
             return
         result = sealed.ballot.result
         gas = _GAS + _GAS_PER_PENALTY * len(result.penalties)

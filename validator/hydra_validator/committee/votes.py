@@ -24,6 +24,12 @@ class SealedBallot:
     salt: bytes
 
     @classmethod
+    def seal(cls, client: ChainClient, opened: events.VoteOpened, ballot: Ballot) -> "SealedBallot":
+        """Add a salt that derives from the wallet, so that any machine with the wallet can reveal the ballot."""
+        # After a reorg, the same ID can name another vote, and the first one's salt may have been revealed.
+        return cls(ballot, client.derive_secret(f"ballot-salt/{opened.vote_id}/{opened.block_hash.hex()}"))
+
+    @classmethod
     def load(cls, secrets: SecretStore, key: str) -> "SealedBallot | None":
         record = secrets.get(key)
         return None if record is None else msgspec.json.decode(str(record["json"]), type=cls)

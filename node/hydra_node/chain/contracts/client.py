@@ -114,6 +114,17 @@ class ChainClient:
         """
         return require_sender(self.sender, "signing").wallet.sign_message(message)
 
+    def derive_secret(self, purpose: str) -> bytes:
+        """Return 32 secret bytes that depend only on the wallet, the network and the `purpose`.
+
+        Raises:
+            HydraError: The client is read-only.
+        """
+        # A network that mimics another's jobs must not obtain its salts, or have its peer key sign a step. A host can
+        # copy all of the following, but on its network the sender has another key.
+        network = f"{self.deployment.chain_id}/{','.join(sorted(self.deployment.addresses.values()))}"
+        return require_sender(self.sender, "this operation").wallet.derive_secret(f"{network}/{purpose}")
+
     @property
     def history(self) -> EventStore:
         """The deployment's event store, current as of its last `refresh` or the last poll."""

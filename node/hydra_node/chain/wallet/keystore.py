@@ -30,6 +30,7 @@ from hydra_node.system.filesystem import create_private, private_directory
 MAX_KEYSTORE = 64 * 1024
 MAX_SECRET_FILE = 4096
 _HOSTED_ACCOUNT = b"hydra-hosted-account/1:"  # changing it would lose every account on a hosted network
+_DERIVED_SECRET = b"hydra-secret/1:"  # changing it would lose every peer key, ballot and bond in a running job
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
 
 
@@ -94,8 +95,14 @@ class Wallet:
         Args:
             host_key: The host's 32-byte public key.
         """
-        derivation = HKDF(SHA256(), length=32, salt=None, info=_HOSTED_ACCOUNT + host_key)
-        return replace(self.from_key(derivation.derive(bytes(self._account.key))), name=self.name)
+        return replace(self.from_key(self._derive(_HOSTED_ACCOUNT + host_key)), name=self.name)
+
+    def derive_secret(self, purpose: str) -> bytes:
+        """Return 32 secret bytes that the wallet's file restores. They say nothing about those of other purposes."""
+        return self._derive(_DERIVED_SECRET + purpose.encode())
+
+    def _derive(self, label: bytes) -> bytes:
+        return HKDF(SHA256(), length=32, salt=None, info=label).derive(bytes(self._account.key))
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> bytes:
         """Sign and encode a transaction.

@@ -4,6 +4,7 @@ A record is fsynced before the commitment is sent and deleted once the reveal is
 mode 0600 in a directory with mode 0700.
 """
 
+import logging
 import os
 import re
 from collections.abc import Mapping
@@ -19,6 +20,8 @@ SALT_BYTES = 32
 MAX_RECORD = 8 * 1024 * 1024
 _KEY = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}", re.ASCII)
 _SUFFIX = ".secret"
+
+_log = logging.getLogger(__name__)
 
 
 class _Binary(msgspec.Struct):
@@ -46,6 +49,8 @@ class SecretStore:
         if len(data) > MAX_RECORD:
             raise HydraError(f"the secret {key!r} is too large", expected=f"at most {MAX_RECORD} bytes")
         filesystem.private_directory(self._directory)
+        if self.get(key) == dict(record):  # this also removes a damaged file
+            return
         try:
             filesystem.create_private(self._path(key), data)
         except FileExistsError:
@@ -55,7 +60,7 @@ class SecretStore:
                 ) from None
 
     def get(self, key: str) -> dict[str, Value] | None:
-        """Return a record, or None. Raises `HydraError` if its file is corrupt."""
+        """Return a record, or None. A damaged file is deleted, so that its record can be derived or fetched again."""
         path = self._path(key)
         try:
             with filesystem.open_shared(path) as file:
@@ -63,7 +68,10 @@ class SecretStore:
         except FileNotFoundError:
             return None
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            raise HydraError(f"the secret file {path} is corrupt", remedy="restore it from a backup") from None
+            # Not kept aside: it may hold most of a key that a revocation would then fail to destroy.
+            _log.warning("deleting the damaged file %s", path)
+            filesystem.remove(path)
+            return None
         return {name: value.base64 if isinstance(value, _Binary) else value for name, value in packed.items()}
 
     def delete(self, key: str) -> None:

@@ -290,7 +290,8 @@ class Relayer:
         prepared = prepare_items(policy, found, license_name, "the submission")
         keys = sealing.Keys.new() if policy.sealed else None
         payload = prepared.encrypt(keys) if keys else prepared.payload
-        opening = new_opening(self.client, campaign, account, prepared.reveal_args(str(unixfs.cid_of(payload))))
+        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
+        opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
         admission = find_admission(self._history, campaign, account, self._link_key(campaign, account, redemption))
         lot = admission.lot(opening.commitment, opening.item_count)
         submission = Relayed(

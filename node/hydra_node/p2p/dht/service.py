@@ -336,6 +336,7 @@ class _Published:
     ttl: float
     due: float
     interval: float
+    sequence: int
     replicated: bool = False
 
 
@@ -410,7 +411,7 @@ class Dht:
             raise InvalidDhtRecordError(f"invalid DHT TTL: {ttl:g} s", expected=f"1 to {MAX_TTL}")
         record = self._make(key, value, ttl)
         interval = min(REPUBLISH_SECONDS, ttl / 3)
-        item = self._published[key] = _Published(value, ttl, self._now() + interval, interval)
+        item = self._published[key] = _Published(value, ttl, self._now() + interval, interval, record.sequence)
         self._wakeup.set()
         count = await self._store(record)
         item.replicated = count > 0
@@ -429,6 +430,21 @@ class Dht:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(2 * REQUEST_SECONDS):
                 await self.wait_first_attempt()
+        return await self._find(key, is_thorough=False)
+
+    async def find_rival(self, key: str) -> Record | None:
+        """Return a record that another node has signed with this node's key, if it replaces this node's own.
+
+        Whatever this node publishes afterward replaces that record in turn.
+        """
+        for record in await self._find(key, is_thorough=True):
+            own = self._published.get(key)
+            if own and record.publisher == self._identity.peer_id and record.sequence > own.sequence:
+                self._sequence = max(self._sequence, record.sequence)
+                return record
+        return None
+
+    async def _find(self, key: str, *, is_thorough: bool) -> list[Record]:
         location = location_of(key)
         found = {encode(record): record for record in self._storage.get(location, self._clock())}
 
@@ -441,7 +457,7 @@ class Dht:
                 page = await self._protocol.find(contact, location, records=True, after=last)
             return first
 
-        await find_nearest(self._protocol, location, query, enough=lambda: bool(found))
+        await find_nearest(self._protocol, location, query, enough=lambda: bool(found) and not is_thorough)
         return newest(found.values())
 
     # Lifecycle
@@ -571,4 +587,5 @@ class Dht:
         item.interval = min(item.interval * 2, item.ttl / 3)
         item.due = self._now() + item.interval
         record = self._make(key, item.value, item.ttl)
+        item.sequence = record.sequence
         item.replicated = await self._store(record) > 0

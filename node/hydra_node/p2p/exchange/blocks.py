@@ -32,7 +32,7 @@ from hydra_node.ipfs.threads import to_store_thread
 from hydra_node.p2p.errors import BlockUnavailableError, MalformedFrameError, PeerError, RemoteError
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
-from hydra_node.p2p.node.peer import PeerNode
+from hydra_node.p2p.node.peer import BLOCKS_PROTOCOL, PeerNode
 from hydra_node.p2p.tasks import cancel_all, race
 from hydra_node.p2p.transport.frames import Message
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
@@ -40,7 +40,7 @@ from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
 log = logging.getLogger(__name__)
 
 
-PROTOCOL = "blocks/1"
+PROTOCOL = BLOCKS_PROTOCOL
 PROVIDER_TTL = 3600.0
 FETCH_SECONDS = 30.0
 REQUEST_SECONDS = 15.0

@@ -12,7 +12,7 @@ import msgspec
 
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public, is_routable
 from hydra_node.p2p.dht.messages import node_id_of
-from hydra_node.p2p.dht.records import PEER_PREFIX
+from hydra_node.p2p.dht.records import PEER_PREFIX, Record
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
 from hydra_node.p2p.errors import MalformedFrameError, PeerError, PeerUnreachableError, PortUnavailableError
 from hydra_node.p2p.identity import Identity, PeerId
@@ -36,6 +36,7 @@ from hydra_node.p2p.transport.peerstore import (
 from hydra_node.p2p.transport.rate_limit import subnet_of
 from hydra_node.p2p.transport.relay import Relay
 from hydra_node.p2p.transport.upload_scheduler import UploadScheduler
+from hydra_node.system import release
 
 log = logging.getLogger(__name__)
 
@@ -45,6 +46,8 @@ SAVE_INTERVAL = 30.0
 DIAGNOSIS_INTERVAL = 30.0
 MAX_RELAY_CANDIDATES = 32
 RELAY_SPEED = 2e6  # bytes per second that a peer relays for others, by default
+BLOCKS_PROTOCOL = "blocks/1"
+"""The one protocol that all releases speak, since a claim on an older network needs the document of its rewards."""
 _PORT_FILE = "port.json"
 _PORT_TRIES = 20
 _RESOLVE_DELAYS = (0.2, 0.4, 0.8, 1.6)
@@ -221,7 +224,7 @@ class PeerNode:
             timeout: Total seconds allowed, including connecting.
 
         Raises:
-            PeerUnreachableError: No connection could be established.
+            PeerUnreachableError: No connection could be established, or the peer is of another release.
             PeerDisconnectedError: The connection was lost. The peer may or may not have handled the request.
             RequestTimeoutError: No response arrived in time.
             RemoteError: The peer responded with an error.
@@ -229,6 +232,7 @@ class PeerNode:
         """
         deadline = asyncio.get_running_loop().time() + timeout
         connection = await self._connected(peer_id, timeout)
+        _require_same_release(connection, protocol)
         left = deadline - asyncio.get_running_loop().time()
         return await connection.request(protocol, Message(body, payload), left)
 
@@ -238,6 +242,7 @@ class PeerNode:
         """Send a one-way message. Arguments and errors are those of `request`, except for `RemoteError`."""
         deadline = asyncio.get_running_loop().time() + timeout
         connection = await self._connected(peer_id, timeout)
+        _require_same_release(connection, protocol)
         await connection.send(protocol, Message(body, payload), deadline - asyncio.get_running_loop().time())
 
     def on_disconnect(self, callback: Callable[[PeerId], None]) -> Callable[[], None]:
@@ -270,16 +275,42 @@ class PeerNode:
 
     async def resolve(self, peer_id: PeerId) -> list[PeerAddress]:
         """Look up the addresses of `peer_id` in the DHT, add them to the peer store and return them."""
+        own = self._addresses_in(await self.dht.find(PEER_PREFIX + peer_id), peer_id)
+        self._peerstore.add(reversed(own))
+        return own
+
+    @property
+    def incarnation(self) -> bytes:
+        """Random bytes that tell this run from any other with the same key."""
+        return self._transport.incarnation
+
+    async def incarnation_at(self, peer_id: PeerId, addresses: Sequence[PeerAddress]) -> bytes | None:
+        """Dial a peer, and return the `incarnation` of the node that proves to have its key, or None if none does."""
+        try:
+            return (await self._transport.connect(peer_id, addresses)).dialed
+        except PeerUnreachableError as error:
+            log.debug("%s", error)
+            return None
+
+    async def rival_addresses(self) -> list[PeerAddress]:
+        """Return the addresses that another node with this node's key has published in place of this node's."""
+        rival = await self.dht.find_rival(PEER_PREFIX + self.peer_id)
+        return self._addresses_in([rival], self.peer_id) if rival else []
+
+    async def publish_addresses(self) -> None:
+        """Publish this node's current addresses in the DHT, in place of any earlier record."""
+        texts = [str(address) for address in self._transport.addresses]
+        await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
+
+    def _addresses_in(self, records: Iterable[Record], peer_id: PeerId) -> list[PeerAddress]:
         found: list[PeerAddress] = []
-        for record in await self.dht.find(PEER_PREFIX + peer_id):
+        for record in records:
             # A peer can sign a malformed record, so a valid signature does not imply that it decodes.
             with contextlib.suppress(MalformedFrameError):
                 found += parse_addresses(decode_body(list[str], record.value))
         if self._is_on_internet():
             found = [address for address in found if is_routable(address.host)]
-        own = [address for address in found if address.peer_id == peer_id and not is_name(address.host)][:MAX_ADDRESSES]
-        self._peerstore.add(reversed(own))
-        return own
+        return [each for each in found if each.peer_id == peer_id and not is_name(each.host)][:MAX_ADDRESSES]
 
     def _is_on_internet(self) -> bool:
         hosts = [*(contact.host for contact in self.dht.contacts), *map(self.remote_host, self.peers)]
@@ -324,8 +355,7 @@ class PeerNode:
         """Publish this node's addresses, and put the DHT in client mode if the node is not dialable."""
         self._transport.addresses = addresses
         self.dht.set_server_mode(dialable)
-        texts = [str(address) for address in addresses]
-        await self.dht.publish(PEER_PREFIX + self.peer_id, msgspec.msgpack.encode(texts), PEER_TTL)
+        await self.publish_addresses()
 
     @contextlib.asynccontextmanager
     async def _traversing_nat(self) -> AsyncIterator[None]:
@@ -438,3 +468,10 @@ class PeerNode:
     def _save_peerstore(self) -> None:
         if self._state_dir is not None:
             save_state(self._state_dir / PEERSTORE_FILE, self._peerstore.multiaddrs())
+
+
+def _require_same_release(connection: Connection, protocol: str) -> None:
+    """Keep releases from working together, since they would take each other's results for false ones."""
+    if protocol != BLOCKS_PROTOCOL and not release.is_compatible(connection.release):
+        error = release.mismatch(f"peer {connection.peer_id}", connection.release)
+        raise PeerUnreachableError(error.what, remedy=error.remedy)

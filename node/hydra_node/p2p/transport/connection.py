@@ -49,6 +49,7 @@ class Connection:
         host: The peer's IP address, or "" if the connection is relayed.
         nonce: The handshake's nonce. Only the two peers know it, and it names the connection when it moves.
         dialed: If this node dialed, the incarnation of the peer that answered (see `handshake`).
+        release: The version of Hydra that the peer claims to run.
         last_received: The `time.monotonic()` at which the latest byte arrived.
     """
 
@@ -66,6 +67,7 @@ class Connection:
         self.host = tls.host
         self.nonce = nonce
         self.dialed = dialed
+        self.release = ""
         self.last_received = time.monotonic()
         self.bytes_received = 0
         self._tls = tls

@@ -8,6 +8,8 @@ TLS authenticates the server's key, which the client compares with the expected 
 server's certificate fingerprint and fresh nonce. This binds the proof to one connection and one server, preventing
 replay and man-in-the-middle attacks. `incarnation` is random per run and tells a restart from a simultaneous dial.
 
+Each side names its release. Later releases may only append fields with defaults, so that any two can still connect.
+
 There is no certificate authority: the public key determines the peer ID, and TLS proves possession of the private key.
 """
 
@@ -32,7 +34,7 @@ from hydra_node.p2p.errors import HandshakeFailedError, InvalidAddressError, Not
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 from hydra_node.p2p.transport.frames import decode_body
 from hydra_node.p2p.transport.peerstore import MAX_ADDRESSES
-from hydra_node.system import filesystem
+from hydra_node.system import filesystem, release
 
 # Certificates are checked by key, never by date, so that clock skew cannot partition the network.
 _NOT_BEFORE = datetime(2000, 1, 1, tzinfo=UTC)
@@ -167,6 +169,7 @@ _LENGTH_SIZE = 4
 
 Incarnation = Annotated[bytes, msgspec.Meta(min_length=INCARNATION_SIZE, max_length=INCARNATION_SIZE)]
 AddressText = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_TEXT)]
+Release = Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
@@ -176,6 +179,7 @@ class Challenge(msgspec.Struct, frozen=True, array_like=True):
     incarnation: Incarnation
     observed: Endpoint | None
     time: int
+    release: Release = ""
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True):
@@ -189,6 +193,7 @@ class Proof(msgspec.Struct, frozen=True, array_like=True):
     addresses: Annotated[list[AddressText], msgspec.Meta(max_length=MAX_ADDRESSES)]
     signature: Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
     resumes: Annotated[bytes, msgspec.Meta(max_length=NONCE_SIZE)] = b""
+    release: Release = ""
 
 
 class HandshakeResult(msgspec.Struct, frozen=True, array_like=True):
@@ -214,7 +219,8 @@ def prove(
     identity: Identity, server: bytes, nonce: bytes, incarnation: bytes, addresses: Sequence[PeerAddress]
 ) -> Proof:
     signature = identity.sign(statement(server, nonce, incarnation), domain=DOMAIN)
-    return Proof(identity.peer_id, incarnation, [str(a) for a in addresses[:MAX_ADDRESSES]], signature)
+    texts = [str(address) for address in addresses[:MAX_ADDRESSES]]
+    return Proof(identity.peer_id, incarnation, texts, signature, release=release.current())
 
 
 def check(proof: Proof, server: bytes, nonce: bytes) -> tuple[PeerId, list[PeerAddress]]:

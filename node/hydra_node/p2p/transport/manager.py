@@ -41,6 +41,7 @@ from hydra_node.p2p.transport.handshake import (
 from hydra_node.p2p.transport.peerstore import PeerStore
 from hydra_node.p2p.transport.rate_limit import subnet_of, subnet_to_evict
 from hydra_node.p2p.transport.relay import Tunnels
+from hydra_node.system import release
 
 log = logging.getLogger(__name__)
 
@@ -65,6 +66,7 @@ class Transport:
     Attributes:
         handlers: The handler of each protocol.
         addresses: The addresses that this node advertises.
+        incarnation: Random bytes that tell this run from others; see `handshake`.
         on_relayed: Runs for each connection that this node has dialed through a relay, at most until it closes.
     """
 
@@ -74,13 +76,14 @@ class Transport:
         self._tasks = TaskOwner()
         self._certificate = make_certificate(identity)
         self._server_tls = server_context(identity, self._certificate)
-        self._incarnation = secrets.token_bytes(handshake.INCARNATION_SIZE)
+        self.incarnation = secrets.token_bytes(handshake.INCARNATION_SIZE)
         self._receiving: set[asyncio.Task[None]] = set()
         self._connections: dict[PeerId, Connection] = {}
         self._committed: set[PeerId] = set()
         self._arrivals: weakref.WeakValueDictionary[PeerId, asyncio.Event] = weakref.WeakValueDictionary()
         self._locks: weakref.WeakValueDictionary[PeerId, asyncio.Lock] = weakref.WeakValueDictionary()
         self._backoff = Backoff()
+        self._warned_of: set[bool] = set()
         self._disconnect_callbacks: list[Callable[[PeerId], None]] = []
         self.addresses: list[PeerAddress] = []
         self.on_relayed: Callable[[Connection], Coroutine[Any, Any, None]] | None = None
@@ -193,7 +196,8 @@ class Transport:
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(tls.abort)
             nonce = secrets.token_bytes(handshake.NONCE_SIZE)
-            handshake.write(tls, handshake.Challenge(nonce, self._incarnation, tls.remote, int(time.time())))
+            challenge = handshake.Challenge(nonce, self.incarnation, tls.remote, int(time.time()), release.current())
+            handshake.write(tls, challenge)
             proof = await handshake.read(tls, handshake.Proof)
             try:
                 peer_id, addresses = handshake.check(proof, fingerprint(self._certificate), nonce)
@@ -213,7 +217,7 @@ class Transport:
         if proof.resumes:
             self._connections[peer_id].move_to(tls)
         else:
-            self._establish(tls, peer_id, nonce, dialed=None)
+            self._establish(tls, peer_id, nonce, proof.release, dialed=None)
         on_this_machine = bool(tls.host) and is_loopback(tls.host)
         self._peerstore.update([address for address in addresses if on_this_machine or is_routable(address.host)])
 
@@ -238,11 +242,13 @@ class Transport:
         oldest = next(each for each in incoming if subnet_of(each.host) == victim)
         oldest.abort("evicted in favor of a peer from another subnet")
 
-    def _establish(self, tls: TlsStream, peer_id: PeerId, nonce: bytes, dialed: bytes | None) -> None:
+    def _establish(self, tls: TlsStream, peer_id: PeerId, nonce: bytes, version: str, dialed: bytes | None) -> None:
         """Make an authenticated stream the connection to its peer, in place of any earlier one."""
         if peer_id in self._connections:
             self._drop(self._connections[peer_id], "the peer reconnected")
         connection = Connection(tls, peer_id, nonce, dialed, handlers=self.handlers, tasks=self._tasks)
+        connection.release = version
+        self._warn_of_release(connection)
         self._connections[peer_id] = connection
         receiving = self._tasks.start(connection.receive())
         self._receiving.add(receiving)
@@ -255,6 +261,14 @@ class Transport:
         if dialed and connection.relay and self.on_relayed:
             upgrading = self._tasks.start(self.on_relayed(connection))
             receiving.add_done_callback(lambda _: upgrading.cancel())
+
+    def _warn_of_release(self, connection: Connection) -> None:
+        """Warn once of older peers and once of newer ones. Anybody can claim any number of releases."""
+        theirs = connection.release
+        is_older = not theirs or release.is_older(theirs)
+        if not release.is_compatible(theirs) and is_older not in self._warned_of:
+            self._warned_of.add(is_older)
+            log.warning("%s", release.mismatch(f"peer {connection.peer_id}", theirs))
 
     def _drop(self, connection: Connection, why: str) -> None:
         connection.abort(why)
@@ -343,13 +357,13 @@ class Transport:
                 raise DuplicateConnectionError("an inbound connection was established first")
             self._committed.add(peer_id)  # the server may accept from now on, so peer IDs must break a tie
             await self._prove(peer_id, tls, challenge)
-        self._establish(tls, peer_id, challenge.nonce, dialed=challenge.incarnation)
+        self._establish(tls, peer_id, challenge.nonce, challenge.release, dialed=challenge.incarnation)
 
     async def _prove(
         self, peer_id: PeerId, tls: TlsStream, challenge: handshake.Challenge, resumes: bytes = b""
     ) -> None:
         server = fingerprint(tls.certificate)
-        proof = handshake.prove(self._identity, server, challenge.nonce, self._incarnation, self.addresses)
+        proof = handshake.prove(self._identity, server, challenge.nonce, self.incarnation, self.addresses)
         handshake.write(tls, msgspec.structs.replace(proof, resumes=resumes))
         result = await handshake.read(tls, handshake.HandshakeResult)
         if result.refusal:

@@ -1,6 +1,7 @@
 """The contributor's path: commit, reveal, provide the data until it is scored, and claim the reward.
 
-Every step follows from the chain and from the stored `Opening`, so rerunning an interrupted submission resumes it.
+Every step follows from the chain and from the `Opening`, so rerunning an interrupted submission resumes it. The salt
+and the keys derive from the wallet and the data, so that also works on another machine.
 
 A copy belongs to the earliest commitment, so a contributor first posts only a salted hash. It reveals the data's CID
 after the commit window has closed, when a copy would come too late.
@@ -92,7 +93,7 @@ class PreparedSubmission:
 
 @dataclass(frozen=True, slots=True)
 class Opening:
-    """What opens a `commitment`. It is stored before the commitment is sent, because losing it costs the bond."""
+    """What opens a `commitment`. It is stored before the commitment is sent, so that a node can reveal it alone."""
 
     items_root: bytes
     item_count: int
@@ -137,9 +138,8 @@ def prepare_items(
     )
 
 
-def new_opening(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs) -> Opening:
-    """Draw a salt and compute a commitment, without sending it."""
-    salt = SecretStore.new_salt()
+def new_opening(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> Opening:
+    """Compute a commitment, without sending it."""
     return Opening(*revealed, salt, commitment_of(client, campaign, contributor, revealed, salt))
 
 
@@ -221,7 +221,7 @@ class Submitter:
             if opening is None:
                 raise NotRevealedError(
                     f"submission {submission} was not made from {self._host.directory}",
-                    remedy="use the data directory from which it was made",
+                    remedy="submit the same data again, which resumes it at no further cost",
                 )
             submission = await self._deliver(submission, opening)
         return await self._collect(submission)
@@ -229,10 +229,14 @@ class Submitter:
     async def _stake(self, prepared: PreparedSubmission) -> tuple[int, Opening]:
         await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
-        payload = await self._seal(prepared) if prepared.sealed else prepared.payload
+        payload, keys, opening = await asyncio.to_thread(self._derive, prepared)
+        if keys is not None:
+            self._keys = self._keys or KeyExchange(self._host, self._client)  # which serves them
+            record = KeyRecord(Cid.parse(opening.cid), self._campaign, keys, prepared.items_root)
+            await asyncio.to_thread(self._keys.ring.add, record)
         cid = await asyncio.to_thread(self._host.ipfs.add, payload)
         self._served[cid] = payload
-        opening = await asyncio.to_thread(self._store_opening, prepared, cid)
+        await asyncio.to_thread(self._secrets.put, self._name(opening), asdict(opening))
         return await self._commit(opening, prepared.admission), opening
 
     async def _deliver(self, submission: int, opening: Opening) -> int:
@@ -258,13 +262,8 @@ class Submitter:
 
     async def is_committed(self, prepared: PreparedSubmission) -> bool:
         """Return whether `prepared` is already committed, in which case `contribute` resumes without a second bond."""
-        stored = await asyncio.to_thread(_stored_openings, self._secrets, self._name(prepared))
-        if not stored:
-            return False
-        ring = KeyRing(SecretStore(self._host.directory / KEYS_FOLDER))
-        if prepared.sealed and not await asyncio.to_thread(ring.get, Cid.parse(stored[0].cid), self._campaign):
-            return False  # new keys give a new payload, which needs a commitment of its own
-        return await self._find_submission(stored[0]) is not None
+        _, _, opening = await asyncio.to_thread(self._derive, prepared)
+        return self._commit_event(opening) is not None
 
     async def outcome(self, submission: int) -> Scored:
         """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
@@ -277,32 +276,30 @@ class Submitter:
 
     # Commit and reveal
 
-    async def _seal(self, prepared: PreparedSubmission) -> bytes:
-        """Encrypt a submission, and store and serve its keys. A retry reuses them, and so yields the same payload."""
-        self._keys = self._keys or KeyExchange(self._host, self._client)
-        records = await asyncio.to_thread(self._keys.ring.all)
-        known = [each.keys for each in records if each.job == self._campaign and each.items_root == prepared.items_root]
-        keys = known[0] if known else sealing.Keys.new()
-        payload = await asyncio.to_thread(prepared.encrypt, keys)
-        cid = await asyncio.to_thread(unixfs.cid_of, payload)
-        await asyncio.to_thread(self._keys.ring.add, KeyRecord(cid, self._campaign, keys, prepared.items_root))
-        return payload
+    def _derive(self, prepared: PreparedSubmission) -> tuple[bytes, sealing.Keys | None, Opening]:
+        """Return a submission's payload, its keys if it is sealed, and its opening. Blocking."""
+        client = self._client
+        client.history.refresh()
+        # Not the items' root, which the reveal publishes. Once the keys of a revoked submission are destroyed, even
+        # the wallet must not restore them without the data.
+        content = hashlib.sha256(prepared.license_hash + prepared.consent_hash + prepared.payload).hexdigest()
+        revocations = 0
+        while True:
+            attempt = f"{self._campaign}/{content}/{revocations}"
+            keys = sealing.Keys(master=client.derive_secret(f"data-key/{attempt}")) if prepared.sealed else None
+            payload = prepared.encrypt(keys) if keys else prepared.payload
+            revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
+            salt = client.derive_secret(f"submission-salt/{attempt}")
+            opening = new_opening(client, self._campaign, client.address, revealed, salt)
+            committed = self._commit_event(opening)
+            is_revoked = committed is not None and self._find(events.Revoked, submission_id=committed.submission_id)
+            # Revoked keys are never used again, so the same items then need a payload and a commitment of their own.
+            if not (keys and is_revoked):
+                return payload, keys, opening
+            revocations += 1
 
-    def _store_opening(self, prepared: PreparedSubmission, cid: Cid) -> Opening:
-        name = self._name(prepared)
-        for stored in _stored_openings(self._secrets, name):
-            if stored.cid == str(cid):
-                return stored
-            self._secrets.delete(name)  # its keys were destroyed, so the same items now have another payload
-        opening = new_opening(self._client, self._campaign, self._client.address, prepared.reveal_args(str(cid)))
-        self._secrets.put(name, asdict(opening))
-        return opening
-
-    def _name(self, prepared: PreparedSubmission) -> str:
-        # Deployments share the data directory and their job IDs overlap, but a commitment opens in only one.
-        scope = f"{self._client.deployment.chain_id}:{self._client.submissions.address}:{self._client.address}"
-        content = keccak(prepared.items_root + prepared.license_hash + prepared.consent_hash + scope.encode())
-        return f"job-{self._campaign}-{content.hex()[:32]}"
+    def _name(self, opening: Opening) -> str:
+        return f"job-{self._campaign}-{opening.commitment.hex()[:32]}"
 
     async def _commit(self, opening: Opening, admission: Admission | None) -> int:
         client, campaign = self._client, self._campaign

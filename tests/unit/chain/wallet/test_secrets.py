@@ -77,12 +77,14 @@ def test_keys_cannot_leave_the_directory(tmp_path: Path, key: str) -> None:
         SecretStore(tmp_path).put(key, REVEAL)
 
 
-def test_corrupt_record_raises(tmp_path: Path) -> None:
+def test_a_damaged_record_hides_no_other_and_can_be_stored_again(tmp_path: Path) -> None:
     store = SecretStore(tmp_path)
     store.put("round-12", REVEAL)
     next(tmp_path.iterdir()).write_bytes(b'{"salt": {"hex": "zz"}}')
-    with pytest.raises(HydraError, match="corrupt"):
-        store.get("round-12")
+    store.put("round-13", REVEAL)
+    assert store.pending() == {"round-13": REVEAL}
+    store.put("round-12", REVEAL)
+    assert store.get("round-12") == REVEAL
 
 
 def test_salts_differ() -> None:
