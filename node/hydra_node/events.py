@@ -71,6 +71,8 @@ class Topic(StrEnum):
     # Anybody
     CHAIN_UNAVAILABLE = auto()
     CLAIM_REFUSED = auto()
+    DELAYED = auto()  # a failure is tried again until it has passed
+    DISK_FULL = auto()
     INTERRUPTED = auto()
     NOTHING_TO_CLAIM = auto()
     REPLICATED = auto()  # validators hold the data, so its owner may go offline

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_address
 
 from hydra_node.chain.bindings.events import JobOpened, ResultProposed, RoundSettled
@@ -13,6 +14,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import registration, rendezvous
+from hydra_node.session.recovery import Recovery
 from hydra_node.system import extras
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee import funds, retention
@@ -52,19 +54,24 @@ class Validator:
             HydraError: An unrecoverable chain error, such as a deployment mismatch.
         """
         services = self.services
+        recovery = Recovery(services.host.directory, services.report)
+        await recovery.run(self._register)
+        async with in_background(
+            recovery.run(services.watch.run),
+            recovery.run(services.keys.follow_revocations),
+            recovery.run(partial(retention.fetch_results, services)),
+            recovery.run(partial(retention.delete_expired, services)),
+            recovery.run(partial(funds.maintain_weights, services)),
+        ):
+            await recovery.run(self._serve_jobs)
+
+    async def _register(self) -> None:
+        services = self.services
         await asyncio.to_thread(funds.top_up, services, self.stake)
         # The other members of a committee find this validator by its key.
         await asyncio.to_thread(registration.bind_peer, services.watch.client, services.host.identity)
         if self.announce:
             await asyncio.to_thread(self._announce)
-        async with in_background(
-            services.watch.run(),
-            services.keys.follow_revocations(),
-            retention.fetch_results(services),
-            retention.delete_expired(services),
-            funds.maintain_weights(services),
-        ):
-            await self._serve_jobs()
 
     async def _serve_jobs(self) -> None:
         watch = self.services.watch

@@ -8,6 +8,9 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from hydra_node.chain.contracts.client import CONNECT_TIMEOUT
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause
 from hydra_node.daemon.activity import Activity
 from hydra_node.daemon.earnings import Earning, earnings_of
@@ -217,6 +220,17 @@ class Volunteer:
             starts_at_login=self._login_entry().exists(),
             log=folder / LOG_FILE,
         )
+
+    def outage(self) -> str:
+        """Return why the network's chain does not answer, or an empty string if it does or there is no network."""
+        session = self._session
+        if not session.has_network:
+            return ""
+        try:
+            Rpc(session.endpoint(), retry_timeout=CONNECT_TIMEOUT).request("eth_blockNumber")
+        except RpcUnavailableError as error:
+            return error.what
+        return ""
 
     def duties(self) -> list[str]:
         """Return what the wallet has yet to finish, such as "contributor of job 3". This needs no password."""

@@ -8,6 +8,7 @@ start and reports a failure.
 import argparse
 import contextlib
 import logging
+import math
 import os
 import signal
 import sys
@@ -36,6 +37,7 @@ from hydra_node.session.config import STANDARD_INPUT, Config, current
 from hydra_node.session.limits import Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
+from hydra_node.session.recovery import is_disk_full
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
 from hydra_node.system import allocator, filesystem, processes, supervisor, terminal
@@ -170,6 +172,9 @@ def _run_enrolled(home: Path, password_file: Path | None) -> None:
         sys.exit(f"{home} has no volunteer; run: hydra-node volunteer start")
     os.environ.update(enrollment.variables, HYDRA_HOME=str(home))
 
+    if is_disk_full(home):  # nobody would start it again
+        _log.warning("the disk is full; waiting for space")
+        supervisor.poll(lambda: not is_disk_full(home), math.inf)
     folder = folder_of(home)
     try:
         only_one = FileLock(folder / "volunteer.lock").acquire(timeout=0)

@@ -121,6 +121,8 @@ def _state_after(event: Event) -> TrainerState | None:
             return TrainerState.WAITING
         case Notice(topic=Topic.WAITING | Topic.PASSED_OVER | Topic.AWAITING_COMMITTEE | Topic.AWAITING_SETTLEMENT):
             return TrainerState.WAITING
+        case Notice(topic=Topic.DISK_FULL):
+            return TrainerState.WAITING
         case Notice(topic=Topic.PAUSED):
             return TrainerState.PAUSED
     return None

@@ -3,6 +3,7 @@
 import os
 import time
 from dataclasses import dataclass, replace
+from functools import partial
 
 from msgspec import structs
 
@@ -27,6 +28,7 @@ from hydra_node.session.config import Config
 from hydra_node.session.limits import STRANGER_UPLOAD_LIMIT, Limits
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
+from hydra_node.session.recovery import Recovery
 from hydra_node.session.registry import Registration
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
@@ -102,7 +104,8 @@ async def train_within(
         lines.report(event)
 
     async with governor.governing(apply):
-        await train(host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
+        training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
+        await Recovery(host.directory, observe).run(training)
 
 
 @dataclass

@@ -49,14 +49,7 @@ class WalletNode:
     @property
     def folder(self) -> Path:
         """The data directory, which holds blocks, secrets and journals."""
-        config = self.session.config
-        folder = config.data_dir or config.home / "nodes" / self.session.wallet_name
-        # A link's network can mimic another's jobs. With a common directory, it could obtain the other's sealed
-        # ballots and data keys.
-        network = self.session.joined_network
-        if network is None or folder.name == network:  # child processes are given the full path
-            return folder
-        return folder / network
+        return self.session.node_folder
 
     @property
     def status_command(self) -> str:
@@ -141,16 +134,19 @@ class WalletNode:
         """
         from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
+        from hydra_node.session.recovery import Recovery
 
         tasks = TaskOwner()
+        recovery = Recovery(self.folder, lambda event: log.warning("%s", event))
         async with self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named) as host:
             try:
                 if client is not None:
                     if keys:
-                        tasks.start(KeyExchange(host, client).follow_revocations())
+                        tasks.start(recovery.run(KeyExchange(host, client).follow_revocations))
                     with contextlib.suppress(WalletNotFoundError):  # a bootstrap peer needs no wallet
                         account = client.address if client.sender else self.session.address
-                        tasks.start(self.session.daemon.perform_duties(self.session, host, client, account, on_idle))
+                        perform = self.session.daemon.perform_duties
+                        tasks.start(recovery.run(partial(perform, self.session, host, client, account, on_idle)))
                 yield host
             finally:
                 await tasks.close()

@@ -100,7 +100,8 @@ def processes(folder: Path) -> dict[str, ProcessRecord]:
             with FileLock(file.with_suffix(".lock"), timeout=0):
                 pass
         except Timeout:
-            with contextlib.suppress(FileNotFoundError):  # it has just exited
+            # It has just exited, or its record is damaged until its next update. The node's own lock still holds.
+            with contextlib.suppress(FileNotFoundError, ValueError):
                 found[file.stem] = msgspec.json.decode(filesystem.read_shared(file), type=ProcessRecord)
         else:
             _remove(file)

@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 DEFAULT_WALLET = "me"
 STOPPING_PATIENCE_SECONDS = 3.0
+LEDGERS_FOLDER = "ledgers"
+"""Where a gateway keeps its books, within the node's data directory."""
 
 
 class NoNetworkError(HydraError):
@@ -196,6 +198,17 @@ class Session:
         return None
 
     @property
+    def node_folder(self) -> Path:
+        """The data directory of the wallet's node, which holds blocks, secrets and journals."""
+        folder = self.config.data_dir or self.config.home / "nodes" / self.wallet_name
+        # A link's network can mimic another's jobs. With a common directory, it could obtain the other's sealed
+        # ballots and data keys.
+        network = self.joined_network
+        if network is None or folder.name == network:  # child processes are given the full path
+            return folder
+        return folder / network
+
+    @property
     def devnet_folder(self) -> Path:
         return self.config.home / "devnet"
 
@@ -251,7 +264,10 @@ class Session:
         file = self.config.deployment or self.devnet_folder / "deployment.json"
         wallet = self.unlock() if signing else None
         patience = math.inf if daemon else None
-        chain = connect(url, file, wallet, self.accounts_folder, max_fee=self.max_fee, patience=patience)
+        # Only the outbox tells which of its visitors a gateway has paid.
+        repairs_outbox = daemon and not (self.node_folder / LEDGERS_FOLDER).exists()
+        folder = self.accounts_folder
+        chain = connect(url, file, wallet, folder, max_fee=self.max_fee, patience=patience, repairs_outbox=repairs_outbox)
         chain.drand_relays = self.config.drand
         if chain.sender is not None:
             if self.config.deployment is not None:

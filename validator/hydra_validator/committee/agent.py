@@ -516,6 +516,7 @@ class JobAgent:
     ) -> T:
         """Repeat `work` until it succeeds. A local error must neither become a verdict nor stop the validator."""
         pause = RETRY_SECONDS
+        reported: type[Exception] | None = None
         while True:
             try:
                 return await work()
@@ -523,7 +524,9 @@ class JobAgent:
                 on_error(error)
                 self._asked_at.clear()
                 _log.debug("job %d failed", self._job_id, exc_info=True)
-                self._notify(Notice(f"retrying after {type(error).__name__}: {error}", ValidatorTopic.RETRYING))
+                if type(error) is not reported:  # an outage may last for hours
+                    reported = type(error)
+                    self._notify(Notice(f"retrying after {type(error).__name__}: {error}", ValidatorTopic.RETRYING))
             await asyncio.sleep(pause)
             pause = min(2 * pause, MAX_RETRY_SECONDS)
 

@@ -61,6 +61,10 @@ _MAX_SQLITE_INTEGER = 2**63 - 1
 _CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
+class DamagedOutboxError(HydraError):
+    """The outbox's file is corrupt."""
+
+
 class TxState(StrEnum):
     """The lifecycle state of a transaction."""
 
@@ -134,6 +138,17 @@ class Outbox:
             path.chmod(0o600)  # before SQLite copies the mode to its write-ahead log
             self._db = open_database(path, _SCHEMA)
         self._db.row_factory = sqlite3.Row
+
+    def close(self) -> None:
+        with self._lock:
+            self._db.close()
+
+    def check(self) -> None:
+        """Read the whole file. Raises `DamagedOutboxError`."""
+        (verdict,) = self._execute("PRAGMA integrity_check(1)")[0]
+        if verdict != "ok":
+            raise self._damaged(verdict)
+        self.entries()
 
     def entry(self, number: int) -> OutboxEntry:
         """Return an entry by number. Raises `HydraError`."""
@@ -237,14 +252,17 @@ class Outbox:
             yield
         except sqlite3.DatabaseError as error:
             if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _CORRUPTION_CODES:
-                raise HydraError(
-                    f"the outbox {self._path} is corrupt ({error})",
-                    remedy="move the file away; it may list sent transactions, so check the account on chain first",
-                ) from None
+                raise self._damaged(error) from None
             raise HydraError(
                 f"cannot access the outbox {self._path} ({error})",
                 remedy="keep the file; free some space, or check the disk and the directory's permissions",
             ) from None
+
+    def _damaged(self, detail: object) -> DamagedOutboxError:
+        return DamagedOutboxError(
+            f"the outbox {self._path} is corrupt ({str(detail)[:100]})",
+            remedy="move the file away; it may list sent transactions, so check the account on chain first",
+        )
 
     def _execute(self, statement: str, *values: Any, sync: bool = False) -> list[sqlite3.Row]:
         """Run one statement atomically. It survives a crash of the process, and with `sync` also a power failure."""
@@ -254,7 +272,10 @@ class Outbox:
 
     def _select(self, condition: str, *values: Any) -> list[OutboxEntry]:
         query = f"SELECT * FROM entries WHERE {condition} ORDER BY number"  # noqa: S608  constant SQL
-        return [_entry(row) for row in self._execute(query, *values)]
+        try:
+            return [_entry(row) for row in self._execute(query, *values)]
+        except (ValueError, TypeError) as error:  # SQLite has no checksums, so damage within a value gets this far
+            raise self._damaged(error) from None
 
 
 def _remove(lock: FileLock) -> None:

@@ -40,6 +40,7 @@ from hydra_node.chain.tx.fees import (
     market_fees,
 )
 from hydra_node.chain.tx.outbox import SCHEMA_VERSION, Outbox, OutboxEntry, TxAttempt, TxState, cleaning_up
+from hydra_node.chain.tx.repair import replace_if_damaged
 from hydra_node.chain.tx.tracking import MAX_TRANSACTION_GAS, Tracker, simulate
 from hydra_node.chain.tx.transactions import (
     TIMEOUT,
@@ -159,6 +160,7 @@ class Sender:
         bump_blocks: Blocks that must also pass before it is replaced.
         max_fee: The most wei that one transaction may cost; see `fee_cap`.
         finality: Confirmations after which a transaction is final. The default depends on the chain.
+        repairs_outbox: Whether to replace a damaged outbox; see `repair`.
     """
 
     def __init__(
@@ -171,6 +173,7 @@ class Sender:
         bump_blocks: int = BUMP_BLOCKS,
         max_fee: int = DEFAULT_MAX_FEE,
         finality: int | None = None,
+        repairs_outbox: bool = False,
     ) -> None:
         self._rpc = rpc
         # A host can claim any chain ID and invent any state, so it could have anything signed. All signatures come
@@ -184,6 +187,8 @@ class Sender:
         self._max_fee = max_fee
         self._chain = chain_name(rpc)
         path = outbox_path(self._chain, wallet.address, state_dir)
+        if repairs_outbox:
+            replace_if_damaged(rpc, wallet.address, path)
         self.outbox = Outbox(path)
         self.tracker = Tracker(rpc, wallet.address, self.outbox, finality=finality)
         self._locked = partial(lock_account, path.with_suffix(".lock"), self.address, LOCK_SECONDS, rpc.outages)

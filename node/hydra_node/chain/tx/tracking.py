@@ -26,6 +26,7 @@ from hydra_node.chain.tx.outbox import Outbox, OutboxEntry, TxAttempt, TxState, 
 from hydra_node.chain.tx.transactions import (
     ContractCall,
     InsufficientFundsError,
+    NonceTakenError,
     Receipt,
     TransactionRejectedError,
     TransactionReplacedError,
@@ -117,7 +118,8 @@ class Tracker:
         """
         entry = self._outbox.entry(number)
         if entry.state is TxState.REPLACED:
-            raise TransactionReplacedError(entry.reason or "")
+            was_canceled = any(attempt.cancels for attempt in entry.attempts)
+            raise (TransactionReplacedError if was_canceled else NonceTakenError)(entry.reason or "")
         mined = self._find_receipt(entry)
         return None if mined is None else self._record(entry, mined)
 

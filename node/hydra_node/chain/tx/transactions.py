@@ -59,6 +59,10 @@ class TransactionReplacedError(HydraError):
     """The transaction will never be mined: it was canceled, or another one used its nonce."""
 
 
+class NonceTakenError(TransactionReplacedError):
+    """Another sender with the same wallet has used the nonce, so the call can be sent again."""
+
+
 class FeeCapError(TransactionRejectedError):
     """A transaction, or the replacement of a stuck one, would cost more wei than its cap."""
 

@@ -76,19 +76,24 @@ def status(client: Client, output: Output) -> None:
     Example: hydra-node volunteer status
     """
     found = client.volunteer.status()
-    lines = [f"node: process {found.pid} serves at {found.address}" if found.pid else "node: not running"]
+    outage = client.volunteer.outage()
+    lines = [f"no connection to the network: {outage}"] if outage else []
+    lines.append(f"node: process {found.pid} serves at {found.address}" if found.pid else "node: not running")
     if found.pid and not found.unlocked:
         lines.append(CANNOT_SIGN)
     duties = None
     try:
-        duties = client.volunteer.duties()
-        lines.append(f"duties: {', '.join(duties) or 'none'}")
+        if not outage:
+            duties = client.volunteer.duties()
+            lines.append(f"duties: {', '.join(duties) or 'none'}")
     except HydraError as error:
         lines.append(f"duties: unknown, because {error.what}")
     used_bytes = client.storage.used_bytes()
     lines.append(f"disk: {used_bytes / 1e9:.3f} GB used")
     for trainer in found.trainers:
-        lines.append(f"{trainer.state}: {trainer.detail} (wallet {trainer.wallet})")
+        is_cut_off = outage and trainer.state is TrainerState.WAITING
+        detail = "it goes on by itself when the network is back" if is_cut_off else trainer.detail
+        lines.append(f"{trainer.state}: {detail} (wallet {trainer.wallet})")
         for at, message in trainer.messages[-SHOWN_MESSAGES:]:
             lines.append(f"  {datetime.fromtimestamp(at):%d %b %H:%M}  {message}")
     if all(each.state is TrainerState.STOPPED for each in found.trainers):
@@ -98,10 +103,9 @@ def status(client: Client, output: Output) -> None:
     lines.append(f"starts at login: {'yes' if found.starts_at_login else 'no'}")
     if found.log.exists():
         lines.append(f"log: {found.log}")
-    output.event(
-        "volunteer", "\n".join(lines), duties=duties, used_bytes=used_bytes, **msgspec.to_builtins(found, enc_hook=str)
-    )
-    if found.trainers:
+    fields = msgspec.to_builtins(found, enc_hook=str)
+    output.event("volunteer", "\n".join(lines), outage=outage, duties=duties, used_bytes=used_bytes, **fields)
+    if found.trainers and not outage:
         earnings = client.volunteer.earnings()
         totals = {
             "jobs": len(earnings),

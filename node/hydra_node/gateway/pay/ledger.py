@@ -29,6 +29,7 @@ from hydra_node.errors import HydraError
 from hydra_node.gateway.pay import bonds, invitations
 from hydra_node.gateway.pay.bonds import WageTerms
 from hydra_node.gateway.visitor import Visitor
+from hydra_node.session.session import LEDGERS_FOLDER
 from hydra_node.system import filesystem
 
 MAX_POSITIONS = 1000  # the most strangers with pay in one job, since each can cost the gateway a transfer
@@ -164,7 +165,7 @@ class ClosedJob(NamedTuple):
 
 def ledger_path(client: ChainClient, node_folder: Path) -> Path:
     """Return where a gateway keeps its ledger. Each deployment has its own, because their job IDs overlap."""
-    return node_folder / "ledgers" / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
+    return node_folder / LEDGERS_FOLDER / f"{chain_name(client.rpc)}-{client.deployment.fingerprint}.sqlite"
 
 
 class PayoutBook:

@@ -37,6 +37,7 @@ from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.invitation_links import key_of
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import find_daemon
+from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -68,7 +69,8 @@ def submit(
         async with node.shared(client, campaign) as host:
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             if wait:
-                return await submitter.contribute(prepared)
+                recovery = await recovery_for(client, host, campaign, report)
+                return await recovery.run(lambda: submitter.contribute(prepared))
             service = find_daemon(node.folder)
             if service and not service.unlocked:  # it could not sign the reveal, and the bond would be lost
                 number = await submitter.contribute(prepared, wait=False)
@@ -170,7 +172,9 @@ async def resume(session: Session, report: Listener, campaign: int, number: int)
     """Start the contributor's node, and take a submission from where it is to its pay."""
     client, node = session.signer, WalletNode(session)
     async with node.shared(client, campaign) as host:
-        return await Submitter(host, client, node.secrets(), campaign, report).resume(number)
+        submitter = Submitter(host, client, node.secrets(), campaign, report)
+        recovery = await recovery_for(client, host, campaign, report)
+        return await recovery.run(lambda: submitter.resume(number))
 
 
 def revoke(session: Session, number: int) -> None:

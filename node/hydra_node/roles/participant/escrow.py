@@ -2,7 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions, lifecycle
@@ -11,7 +11,11 @@ from hydra_node.chain.contracts.lifecycle import RETENTION_DAYS, current_phase, 
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.events import Deadline, Listener, TokensMoved, Topic
 from hydra_node.roles.participant.account import job_name, require_tokens
+from hydra_node.session.recovery import Recovery
 from hydra_node.session.session import Session
+
+if TYPE_CHECKING:
+    from hydra_node.p2p.host import Host
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -81,6 +85,12 @@ def appeal_round(session: Session, number: int, round_number: int) -> None:
     actions.appeal(client, number, round_number)
     text = f"appealed round {round_number} of {job_name(client, number)}"
     session.report(TokensMoved(text, Topic.APPEALED, fee, job=number, round=round_number))
+
+
+async def recovery_for(client: ChainClient, host: "Host", job_id: int, report: Listener) -> Recovery:
+    """Return the `Recovery` of a command that waits for a job. If that has ended already, a person waits instead."""
+    job = await Recovery(host.directory, report).run(lambda: asyncio.to_thread(client.escrow.job, job_id))
+    return Recovery(host.directory, report, waits_for_peers=not job.ended_at)
 
 
 async def wait_for_committee(client: ChainClient, job_id: int, report: Listener) -> None:

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import AsyncIterator, Callable
+from functools import partial
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
@@ -162,7 +163,7 @@ class JobEarnings:
                 claim(self._client, tree, self._client.address)
 
 
-FORMATION_SECONDS = 900.0  # how long a following trainer waits for a job's other trainers, and for their lots
+FORMATION_SECONDS = 900.0  # how long a following trainer waits for a job to begin before it looks for another
 STALL_SECONDS = 3600.0  # how long a following trainer goes unpaid in a running job before it looks for another
 STALL_PARTS = 20  # into which either wait is divided
 MIN_UTILIZATION = 0.1  # the fraction of `min_pay` below which a job counts as stalled
@@ -185,7 +186,7 @@ class Trainer:
         self._job_id = chosen.job.job_id
         self._samples_per_s = chosen.samples_per_s
         self._fault = chosen.fault
-        self._monitor = JobMonitor(client, self._job_id, finder.report)
+        self._monitor = JobMonitor(client, self._job_id, finder.report, options.folder.parent)
         self._report = self._monitor.report
         self._session = TrainingSession(host, self._monitor, chosen, options)
         self._earnings = JobEarnings(host, self._monitor)
@@ -228,7 +229,8 @@ class Trainer:
 
         # Claim. The committee's last round has awarded the job's rate for each sample in a certified step.
         paid = await self._monitor.retry(self._earnings.claim_all)
-        await asyncio.to_thread(disk.discard_job, self._host.store, self._options.folder, self._job_id)
+        discard = partial(disk.discard_job, self._host.store, self._options.folder, self._job_id)
+        await self._monitor.retry(lambda: asyncio.to_thread(discard))
         release_freed_memory()
         self._earnings.raise_if_banned()
         steps = head_of(self._client.history, self._job_id).step
@@ -301,6 +303,9 @@ class Trainer:
                 yield
         except JOB_FAULTS as error:
             await self._drop(str(error))
+        except (HydraError, OSError) as error:  # if it can pass, the trainer keeps its seat and loads the job again
+            recovery = self._monitor.recovery
+            await recovery.wait(recovery.note(error))
         # Not at once: until this task next waits, a failure's traceback still refers to the model.
         asyncio.get_running_loop().call_soon(release_freed_memory)
 
@@ -354,8 +359,11 @@ class Trainer:
             if not is_unpaid or self._has_begun() != had_begun:
                 continue
             if not had_begun:
-                self._session.gave_up = GaveUp.NEVER_BEGAN
-                return
+                # The validator or the other trainers may only be offline, so time alone is no reason to leave.
+                if await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id, frees_stake=True)):
+                    self._session.gave_up = GaveUp.NEVER_BEGAN
+                    return
+                continue
             # To leave now would be final and free no stake, so whoever stalled the job would have its pay to itself.
             # The trainer stays enrolled instead, and comes back when it has nothing better to do.
             if other := await self._monitor.retry(lambda: self._finder.seat_elsewhere(self._job_id)):
@@ -377,7 +385,7 @@ class Trainer:
         self._session.unload()
         if gave_up is GaveUp.NEVER_BEGAN:
             if await self._monitor.retry(lambda: asyncio.to_thread(registration.leave_if_unused, self._client, job_id)):
-                raise registration.RegistrationError("too few trainers joined, so this one left; no stake stays locked")
+                raise registration.RegistrationError("too few trainers joined, so this one left for another job")
             raise registration.RegistrationError("it began just as this trainer was leaving, so it is tried again")
         if gave_up is GaveUp.DROPPED:
             await self._session.hand_over()  # so that its last steps are certified while it is still a trainer

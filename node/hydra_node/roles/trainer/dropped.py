@@ -40,7 +40,7 @@ class DroppedJobs:
     def reason(self, job_id: int) -> str:
         """Return why a job was dropped, or an empty string if it was not."""
         path = self._path(job_id)
-        return path.read_text(encoding="utf-8") if path.exists() else ""
+        return path.read_text(encoding="utf-8", errors="replace") if path.exists() else ""
 
     def discard(self, job_id: int) -> None:
         """Give a job another chance."""

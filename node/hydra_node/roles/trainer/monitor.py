@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import TypeVar
 
 from msgspec import structs
@@ -10,12 +11,13 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
-from hydra_node.events import Event, Listener, Notice, Topic
+from hydra_node.events import Event, Listener
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.registration import JoinedTrainers, committee_peers, enrollment_of, seconds_left
+from hydra_node.session.recovery import Recovery
 
-TICK_SECONDS = 1.0  # between looks at what no poll reports, such as the battery, and between attempts in an outage
+TICK_SECONDS = 1.0  # between looks at what no poll reports, such as the battery
 RETRY_SECONDS = 20.0  # after a job or its result has failed to load
 CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
 
@@ -26,6 +28,7 @@ class JobMonitor:
     """Follows the chain for all of a trainer's tasks. During an outage, it keeps the last state.
 
     Attributes:
+        recovery: Waits out the failures that can pass, such as a full disk at `folder`.
         head: The committee's certificates and restarts so far.
         enrollment: Everyone who joined.
         active: The wallets of the trainers that have a seat, by peer.
@@ -35,7 +38,8 @@ class JobMonitor:
         is_closed: Whether training must stop, because the job has ended, was canceled or nears its deadline.
     """
 
-    def __init__(self, client: ChainClient, job_id: int, report: Listener) -> None:
+    def __init__(self, client: ChainClient, job_id: int, report: Listener, folder: Path) -> None:
+        self.recovery = Recovery(folder, self.report)
         self.client = client
         self.job_id = job_id
         self.head = Head()
@@ -74,13 +78,8 @@ class JobMonitor:
         await self.retry(lambda: lifecycle.wait_for(self.client, self.job_id, lambda job: job.ended_at, "its end"))
 
     async def retry(self, call: Callable[[], Awaitable[T]]) -> T:
-        """Repeat `call` until the chain responds, so that the trainer stays available to its peers."""
-        while True:
-            try:
-                return await call()
-            except CHAIN_OUTAGES as error:
-                self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
-            await asyncio.sleep(TICK_SECONDS)
+        """Repeat `call` through any outage, so that the trainer stays available to its peers."""
+        return await self.recovery.run(call)
 
     def _read_history(self) -> None:
         history = self.client.history

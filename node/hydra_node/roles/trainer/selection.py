@@ -43,6 +43,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.roles.trainer.spreading import FULL_JOB_PATIENCE, SeatSearch
 from hydra_node.runner import disk
 from hydra_node.runner.sandbox import JobSandbox
+from hydra_node.session.recovery import Recovery, cause_of, is_disk_full
 from hydra_node.system.allocator import release_freed_memory
 
 MAX_RETRY_SECONDS = 3600.0
@@ -114,9 +115,15 @@ class JobFinder:
             if is_due and (other := await self.seat_elsewhere(job.job_id)):
                 return other
 
-    async def seat_elsewhere(self, job_id: int) -> int | None:
-        """Return another job with a free seat for this wallet, if there is one, and prefer it to this one."""
-        vacancies = await asyncio.to_thread(self._vacancies)
+    async def seat_elsewhere(self, job_id: int, *, frees_stake: bool = False) -> int | None:
+        """Return another job with a free seat for this wallet, if there is one, and prefer it to this one.
+
+        If leaving this job `frees_stake`, the other one may need that.
+        """
+        freed = 0
+        if frees_stake:
+            freed = (await asyncio.to_thread(self.client.training.trainer, job_id, self.client.address)).allocation
+        vacancies = await asyncio.to_thread(self._vacancies, freed)
         if not vacancies:
             return None
         self.search.move_on(job_id)
@@ -129,14 +136,14 @@ class JobFinder:
         """This wallet's search for a seat."""
         return SeatSearch(self.client.address)
 
-    def _vacancies(self) -> dict[int, Occupancy]:
+    def _vacancies(self, freed: int = 0) -> dict[int, Occupancy]:
         """Return the other jobs that have work and a free seat, and that this wallet could try now. Blocking."""
         client = self.client
         untaken = set(_training_jobs(client, State.ACTIVE)) - self._taken
         due = {each: occupancy_of(client, each) for each in untaken if self.retry_at.get(each, 0) <= time.monotonic()}
-        return {job_id: each for job_id, each in due.items() if self._could_work_in(job_id, each)}
+        return {job_id: each for job_id, each in due.items() if self._could_work_in(job_id, each, freed)}
 
-    def _could_work_in(self, job_id: int, occupancy: Occupancy) -> bool:
+    def _could_work_in(self, job_id: int, occupancy: Occupancy, freed: int) -> bool:
         client = self.client
         wallet = client.address
         if occupancy.is_full and wallet not in occupancy.seated:
@@ -151,7 +158,7 @@ class JobFinder:
             return False
         if wallet in enrollment.seated_in:  # its stake is still allocated there
             return wallet in (*occupancy.seated, *occupancy.waiting)
-        stake = max(free_stake(client.history, wallet), self.options.planned_stake(client))
+        stake = max(free_stake(client.history, wallet) + freed, self.options.planned_stake(client))
         return stake >= terms.stake
 
     def release(self, job_id: int) -> None:
@@ -167,6 +174,7 @@ class JobFinder:
         self._deferrals[job_id] = min(self._deferrals[job_id] + 1, 8)
 
     async def _wait_for_job(self) -> ChosenJob:
+        recovery = Recovery(self.options.folder.parent, self.report)
         reported = ""
         updates = self.client.poller.subscribe()
         while True:
@@ -177,9 +185,10 @@ class JobFinder:
                 chosen = None if reason else await race(self._first_suitable(), self._until_paused())
             except HydraError as error:
                 # A follower's earlier jobs still need this process.
-                if not self.options.follow and not isinstance(error, CHAIN_OUTAGES):
-                    raise
-                self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
+                if not self.options.follow or cause_of(error):
+                    await recovery.wait(recovery.note(error))
+                else:
+                    self.report(Notice(f"chain unavailable: {error}", Topic.CHAIN_UNAVAILABLE))
                 chosen = None
             if chosen is not None:
                 return chosen
@@ -224,8 +233,9 @@ class JobFinder:
                 self.release(job_id)
                 if isinstance(error, CHAIN_OUTAGES):
                     raise
-                # A sponsor that is offline may return at any moment.
-                self.defer(job_id, 0.0 if isinstance(error, StorageError) else time.monotonic() - started)
+                # A sponsor that is offline may return at any moment, and so may space on the disk.
+                may_pass = isinstance(error, StorageError) or cause_of(error) or is_disk_full(self.options.folder.parent)
+                self.defer(job_id, 0.0 if may_pass else time.monotonic() - started)
                 self.report(Notice(f"skipping job {job_id}: {error}", Topic.PASSED_OVER, job=job_id))
         return None
 

@@ -33,6 +33,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
+from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -60,11 +61,12 @@ async def follow(session: Session, host: Host, report: Listener, number: int, *,
     """
     client = session.signer
     with resumable(client, number, report):
-        await serve_inputs(session, number, report, wait=wait)
+        recovery = await recovery_for(client, host, number, report)
+        await recovery.run(lambda: serve_inputs(session, number, report, wait=wait))
         if not wait:
             return None
-        dataset = await build_dataset(client, host, number, session.config, report)
-        report(await asyncio.to_thread(collect_refund, client, number))
+        dataset = await recovery.run(lambda: build_dataset(client, host, number, session.config, report))
+        report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))
         return dataset
 
 

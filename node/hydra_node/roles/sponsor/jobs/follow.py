@@ -24,6 +24,7 @@ from hydra_node.protocol.jobs.job import pin_model, publish_inputs
 from hydra_node.protocol.jobs.segments import fetch_segment
 from hydra_node.protocol.terms import Offer, check_training
 from hydra_node.roles.participant.documents import FETCH_TIMEOUT, fetch_spec
+from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, describe_notice, resumable, serve_inputs
 from hydra_node.roles.sponsor.jobs.delivery import ModelDelivery
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
@@ -73,28 +74,35 @@ async def follow(session: Session, host: Host, report: Listener, number: int, de
     Without a `delivery`, return once validators hold the inputs, and leave the rest to a background node.
     """
     client = session.signer
+    with resumable(client, number, report):
+        recovery = await recovery_for(client, host, number, report)
+        await recovery.run(partial(_serve, session, host, report, number, delivery))
+        if delivery is None:
+            return
+        report(await recovery.run(lambda: asyncio.to_thread(collect_refund, client, number)))
+        has_model = await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
+        if has_model or delivery.out:
+            await recovery.run(partial(delivery.conclude, host.ipfs, number, report))
+
+
+async def _serve(session: Session, host: Host, report: Listener, number: int, delivery: ModelDelivery | None) -> None:
+    """Do the part of `follow` that comes before the job's end. Safe to repeat."""
+    client = session.signer
     job = await asyncio.to_thread(client.escrow.job, number)
     if job.sponsor == client.address:
         await asyncio.to_thread(publish_inputs, client, host.ipfs, number)
-    with resumable(client, number, report):
-        tracker = await asyncio.to_thread(CurveTracker.of, client, host, session.config.home, number)
-        await serve_inputs(session, number, report, wait=delivery is not None)
-        if tracker and tracker.spec.validation_split:
-            report(
-                Note("the validation curve, the best checkpoint and early stopping need this machine to stay online")
-            )
-        if delivery is None:
-            return
-        if tracker:
-            async with in_background(tracker.run(report), _report_curve(tracker, delivery, report)) as (_, reporting):
-                await _report_progress(client, host.ipfs, number, report)
-                await reporting  # an export may be under way
-        else:
+    tracker = await asyncio.to_thread(CurveTracker.of, client, host, session.config.home, number)
+    await serve_inputs(session, number, report, wait=delivery is not None)
+    if tracker and tracker.spec.validation_split:
+        report(Note("the validation curve, the best checkpoint and early stopping need this machine to stay online"))
+    if delivery is None:
+        return
+    if tracker:
+        async with in_background(tracker.run(report), _report_curve(tracker, delivery, report)) as (_, reporting):
             await _report_progress(client, host.ipfs, number, report)
-        report(await asyncio.to_thread(collect_refund, client, number))
-        has_model = await _store_model(client, host.ipfs, number, report, is_exported=delivery.out is not None)
-        if has_model or delivery.out:
-            await delivery.conclude(host.ipfs, number, report)
+            await reporting  # an export may be under way
+    else:
+        await _report_progress(client, host.ipfs, number, report)
 
 
 async def _store_model(

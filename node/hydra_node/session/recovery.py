@@ -1,0 +1,149 @@
+"""Keep unattended work going through failures that pass: an outage of the chain or of a peer, and a full disk.
+
+Every role follows from the chain and from files that survive a crash, so after such a failure it can simply start
+again. There is no limit on the attempts. The contracts' deadlines are the only ones that end a job.
+"""
+
+import asyncio
+import contextlib
+import errno
+import logging
+import math
+import shutil
+import sqlite3
+import time
+from collections.abc import Awaitable, Callable, Iterator
+from enum import Enum, auto
+from pathlib import Path
+from typing import TypeVar
+
+from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
+from hydra_node.chain.tx.sender import AccountBusyError
+from hydra_node.chain.tx.transactions import NonceTakenError
+from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.errors import HydraError
+from hydra_node.events import Listener, Notice, Topic
+from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError, StorageUnavailableError
+
+MIN_FREE_BYTES = 16 * 2**20
+"""The space below which a disk counts as full."""
+FIRST_PAUSE_SECONDS = 1.0
+MAX_PAUSE_SECONDS = 8.0
+QUIET_SECONDS = 600.0
+"""Failures of one cause belong to the same outage, and are reported once, unless they are this far apart."""
+
+_NO_SPACE = (errno.ENOSPC, errno.EDQUOT)
+_CHAIN_OUTAGES = (RpcUnavailableError, RpcError)
+_MISSING_CONTENT = (ContentNotFoundError, BlockNotFoundError, CorruptBlockError, StorageUnavailableError)
+
+T = TypeVar("T")
+_log = logging.getLogger(__name__)
+
+
+class Cause(Enum):
+    """A reason for a failure that can pass without anybody's help on this machine, or by freeing space."""
+
+    FULL_DISK = auto()
+    CHAIN = auto()
+    PEERS = auto()
+    """No peer that is online has the content, or its keys."""
+    CONTENTION = auto()
+    """Another process holds a lock or a database, or another machine with the same wallet has taken a nonce."""
+
+
+def cause_of(error: BaseException) -> Cause | None:
+    """Return the cause of a failure, or None if trying again would not help."""
+    origins = list(_origins(error))
+    if any(map(_is_lack_of_space, origins)):
+        return Cause.FULL_DISK
+    if isinstance(error, _CHAIN_OUTAGES):
+        return Cause.CHAIN
+    if isinstance(error, (*_MISSING_CONTENT, KeyMissingError)):
+        return Cause.PEERS
+    is_database_busy = any(isinstance(each, sqlite3.OperationalError) for each in origins)
+    if is_database_busy or isinstance(error, AccountBusyError | NonceTakenError):
+        return Cause.CONTENTION
+    return None
+
+
+def _origins(error: BaseException | None) -> Iterator[BaseException]:
+    """Yield an error and those that it explains in other words."""
+    while error is not None:
+        yield error
+        error = error.__cause__ or (error.__context__ if error.__suppress_context__ else None)
+
+
+def _is_lack_of_space(error: BaseException) -> bool:
+    if isinstance(error, sqlite3.Error):
+        return getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+    return isinstance(error, OSError) and error.errno in _NO_SPACE
+
+
+def is_disk_full(folder: Path) -> bool:
+    """Return whether the disk of a folder is full. A folder that does not exist has no disk."""
+    try:
+        return shutil.disk_usage(folder).free < MIN_FREE_BYTES
+    except FileNotFoundError:
+        return False
+
+
+class Recovery:
+    """Repeats the work of one role after each failure that can pass. Its tasks share it, so a cause is reported once.
+
+    Args:
+        folder: The role's data directory.
+        report: Receives a `Notice` when the role begins to wait.
+        waits_for_peers: Whether to wait for missing content. That of a job which ended long ago may never return.
+    """
+
+    def __init__(self, folder: Path, report: Listener, *, waits_for_peers: bool = True) -> None:
+        self._folder = folder
+        self._report = report
+        self._waits_for_peers = waits_for_peers
+        self._failed_at: dict[Cause, float] = {}
+
+    async def run(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Return the result of `work`, which must be safe to repeat. Raises its error if that cannot pass."""
+        pause = FIRST_PAUSE_SECONDS
+        while True:
+            try:
+                return await work()
+            except Exception as error:  # noqa: BLE001  `note` raises all others
+                cause = self.note(error)
+            await self.wait(cause, pause)  # outside the handler, whose traceback may hold a model
+            pause = min(2 * pause, MAX_PAUSE_SECONDS)
+
+    def note(self, error: Exception) -> Cause:
+        """Report a failure unless its cause is known already, and return that. Raises `error` if it cannot pass."""
+        first = error
+        while isinstance(first, ExceptionGroup):
+            first = first.exceptions[0]
+        cause = cause_of(first)
+        # An error that has crossed from a sandbox or the block store's server no longer shows its origin.
+        if isinstance(first, HydraError | OSError | sqlite3.Error) and is_disk_full(self._folder):
+            cause = Cause.FULL_DISK
+        if cause is None or (cause is Cause.PEERS and not self._waits_for_peers):
+            raise error
+
+        _log.debug("waiting after a failure", exc_info=error)
+        now = time.monotonic()
+        if now - self._failed_at.get(cause, -math.inf) > QUIET_SECONDS:
+            with contextlib.suppress(OSError):  # the listener may write to the same full disk
+                self._report(self._describe(cause, first))
+        self._failed_at[cause] = now
+        return cause
+
+    async def wait(self, cause: Cause, pause: float = MAX_PAUSE_SECONDS) -> None:
+        """Wait for `pause` seconds, and then until the disk has room if that was the cause."""
+        await asyncio.sleep(pause)
+        while cause is Cause.FULL_DISK and is_disk_full(self._folder):
+            self._failed_at[cause] = time.monotonic()
+            await asyncio.sleep(FIRST_PAUSE_SECONDS)
+
+    def _describe(self, cause: Cause, error: Exception) -> Notice:
+        what = error.what if isinstance(error, HydraError) else str(error)
+        if cause is Cause.FULL_DISK:
+            return Notice(f"the disk is full ({what}); free some space, and work goes on by itself", Topic.DISK_FULL)
+        if cause is Cause.CHAIN:
+            return Notice(f"chain unavailable: {what}; waiting for it", Topic.CHAIN_UNAVAILABLE)
+        return Notice(f"{what}; trying again until it works", Topic.DELAYED)
