@@ -23,6 +23,14 @@ def open_database(path: Path | None, schema: str) -> sqlite3.Connection:
     return db
 
 
+def is_corruption(error: Exception) -> bool:
+    """Return whether an error shows that a database's file is damaged, and not merely busy or out of space."""
+    if not isinstance(error, sqlite3.DatabaseError) or isinstance(error, sqlite3.ProgrammingError):
+        return False
+    code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT)  # text that is not UTF-8 has no code
+    return code & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
+
+
 def enable_wal(db: sqlite3.Connection) -> None:
     """Switch to write-ahead logging, retrying for the busy timeout, which SQLite does not apply to this statement."""
     deadline = time.monotonic() + db.execute("PRAGMA busy_timeout").fetchone()[0] / 1000

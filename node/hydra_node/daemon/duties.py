@@ -21,6 +21,7 @@ from hydra_node.chain.contracts.poller import Pace
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.errors import HydraError
 from hydra_node.p2p.host import Host
@@ -32,14 +33,15 @@ from hydra_node.roles.contributor.submit import reveal_due
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError, build_dataset
 from hydra_node.runner import disk
 from hydra_node.session.config import Config
+from hydra_node.session.recovery import Cause, cause_of
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system.filesystem import private_directory
 
 log = logging.getLogger(__name__)
 
 TICK_SECONDS = 2.0  # between looks at the other processes and at the duties that wait to be retried
-MAX_BACKOFF_SECONDS = 3600.0
-MAX_FAILURES = 12  # about two hours of attempts, after which a duty no longer keeps an on-demand node running
+MAX_BACKOFF_SECONDS = 600.0
+MAX_FAILURES = 12  # about an hour of attempts, after which a duty no longer keeps an on-demand node running
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 DEVNET_GRACE_SECONDS = 30.0
@@ -125,6 +127,7 @@ class Duties:
         self._failures: Counter[Duty] = Counter()
         self._retry_at: dict[Duty, float] = {}
         self._claimed: dict[int, object] = {}  # the latest result that was claimed, by job
+        self._causes: dict[Duty, Cause | None] = {}  # of the latest failures
         self._slots = asyncio.Semaphore(MAX_CONCURRENCY)
         self._list = DutyList(host.directory, client, account)
         self._updates = client.poller.subscribe()
@@ -175,7 +178,16 @@ class Duties:
         return [duty for duty in due if duty.job not in attended or duty.role is Involvement.CONTRIBUTOR]
 
     def _are_hopeless(self, pending: list[Duty]) -> bool:
-        return all(self._failures[duty] >= MAX_FAILURES for duty in pending)
+        """Return whether all duties keep failing. An outage does not count while validators must keep the job."""
+        history = self._client.history
+
+        def is_hopeless(duty: Duty) -> bool:
+            if self._failures[duty] < MAX_FAILURES:
+                return False
+            is_outage = self._causes.get(duty) is not None
+            return not is_outage or history.now > (lifecycle.retained_until(history, duty.job) or 0)
+
+        return all(map(is_hopeless, pending))
 
     def _expects_more(self) -> bool:
         """Return whether a command or a pending transaction may yet add a duty, such as a reveal that saves a bond."""
@@ -222,6 +234,7 @@ class Duties:
             log.warning("job %d: %s", duty.job, error)
             if ended or isinstance(error, TokenRefusedError):
                 self._failures[duty] += 1
+            self._causes[duty] = cause_of(error)
             backoff = TICK_SECONDS * 2 ** min(self._failures[duty] + 1, MAX_FAILURES)
             self._retry_at[duty] = time.monotonic() + min(backoff, MAX_BACKOFF_SECONDS)
 
@@ -291,4 +304,5 @@ def is_finished(duties: Duties, client: ChainClient, rpc: str) -> bool:
     """Return whether no duty is left, or a devnet on this machine has stopped. Any other outage is waited out."""
     loopback = not rpc or urlsplit(rpc).hostname in {"127.0.0.1", "::1", "localhost"}
     stopped = 0 < duties.delayed_at < time.monotonic() - DEVNET_GRACE_SECONDS
-    return duties.idle or (stopped and loopback and client.deployment.chain_id in LOCAL_CHAINS)
+    is_devnet = client.deployment.chain_id in LOCAL_CHAINS and hosted.key_in(rpc) is None
+    return duties.idle or (stopped and loopback and is_devnet)

@@ -17,6 +17,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import TypeVar
 
+from hydra_node.chain.events.store import DamagedStoreError
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.chain.tx.sender import AccountBusyError
 from hydra_node.chain.tx.transactions import NonceTakenError
@@ -48,7 +49,7 @@ class Cause(Enum):
     PEERS = auto()
     """No peer that is online has the content, or its keys."""
     CONTENTION = auto()
-    """Another process holds a lock or a database, or another machine with the same wallet has taken a nonce."""
+    """A lock or a database is busy or being rebuilt, or another machine with the same wallet has taken a nonce."""
 
 
 def cause_of(error: BaseException) -> Cause | None:
@@ -61,7 +62,7 @@ def cause_of(error: BaseException) -> Cause | None:
     if isinstance(error, (*_MISSING_CONTENT, KeyMissingError)):
         return Cause.PEERS
     is_database_busy = any(isinstance(each, sqlite3.OperationalError) for each in origins)
-    if is_database_busy or isinstance(error, AccountBusyError | NonceTakenError):
+    if is_database_busy or isinstance(error, AccountBusyError | NonceTakenError | DamagedStoreError):
         return Cause.CONTENTION
     return None
 

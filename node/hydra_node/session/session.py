@@ -267,7 +267,9 @@ class Session:
         # Only the outbox tells which of its visitors a gateway has paid.
         repairs_outbox = daemon and not (self.node_folder / LEDGERS_FOLDER).exists()
         folder = self.accounts_folder
-        chain = connect(url, file, wallet, folder, max_fee=self.max_fee, patience=patience, repairs_outbox=repairs_outbox)
+        chain = connect(
+            url, file, wallet, folder, max_fee=self.max_fee, patience=patience, repairs_outbox=repairs_outbox
+        )
         chain.drand_relays = self.config.drand
         if chain.sender is not None:
             if self.config.deployment is not None:

@@ -42,7 +42,7 @@ class Agenda:
         file = services.host.directory / "agendas" / f"{network}-{duty}.json"
         try:
             due_at = msgspec.json.decode(filesystem.read_shared(file), type=dict[int, int])
-        except (FileNotFoundError, msgspec.DecodeError):
+        except (FileNotFoundError, ValueError):
             accepted = {event.job_id for event in history.find(Accepted, validator=client.address)}
             due_at = {job_id: 0 for job_id in accepted if (retained_until(history, job_id) or 0) >= history.now}
         return cls(file, history, due_at)

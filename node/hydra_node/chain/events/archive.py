@@ -101,8 +101,9 @@ class Archive:
         while True:
             with self.reading() as db:
                 rows: Sequence[Any] = db.execute(query, (*chosen.values, *place, limit, count)).fetchall()
-            for _, _, timestamp, raw in rows:
-                if event := self.decode(LogRecord(json.loads(raw), timestamp)):
+                records = [LogRecord(json.loads(raw), timestamp) for _, _, timestamp, raw in rows]
+            for record in records:
+                if event := self.decode(record):
                     yield event
             if len(rows) < count:
                 return

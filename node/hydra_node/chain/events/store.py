@@ -9,17 +9,19 @@ store resyncs from the start. The blocks up to the anchor therefore do not chang
 """
 
 import json
+import logging
 import math
 import sqlite3
 import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from pathlib import Path
 
 from hydra_node.chain.bindings.base import ContractEvent
-from hydra_node.chain.database import open_database, transaction
+from hydra_node.chain.database import is_corruption, open_database, transaction
 from hydra_node.chain.events.archive import INDEXES, Archive
 from hydra_node.chain.events.index import EventIndex
 from hydra_node.chain.events.logs import RECENT_BLOCKS, EventLog, Log, LogRange, LogRecord, Tip
@@ -44,6 +46,19 @@ CREATE TABLE IF NOT EXISTS progress (
 );
 INSERT OR IGNORE INTO progress VALUES (1, {first}, 0, 0, '');
 """
+_DAMAGED = ".damaged"  # the suffix of an empty file that marks the store as damaged
+
+_logger = logging.getLogger(__name__)
+
+
+class DamagedStoreError(HydraError):
+    """The event store's file is damaged. The next refresh or poll replaces it."""
+
+
+class _Health(Enum):
+    SOUND = auto()
+    DAMAGED = auto()
+    REBUILDING = auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +97,9 @@ class EventStore(EventIndex):
         self._may_lag = may_lag or finality > 0
         self._depth = max(depth, finality)
         self._lock = threading.Lock()
+        self._health = _Health.SOUND
         with self._translate_errors():
-            schema = _SCHEMA.format(first=log.first) + INDEXES
-            self._db = _open_file(path, schema) if path else open_database(None, schema)
-            # Queries have their own connection, since the other one may wait for another process.
-            self._reader = open_database(path, "") if path else None
+            self._db, self._reader = _open(path, log.first)
         self._loaded: tuple[int, int] | None = None  # the generation, and the last block that no process rewrites
         self._tips: deque[tuple[int, str]] = deque(maxlen=_REMEMBERED_TIPS)  # of past refreshes, newest first
         self._head = -1  # of the refresh that is under way
@@ -106,21 +119,42 @@ class EventStore(EventIndex):
 
         Errors of `EventLog.batches` propagate without losing or duplicating events.
         """
-        with self._lock, self._translate_errors():
-            tip = self._latest_block()
-            self._sync(tip)
-            self._reach(tip)
+        self._update(may_skim=False)
 
     def poll(self) -> None:
         """Like `refresh`, but usually in two requests, at the price that a lagging node can delay the newest events.
 
         The events never have a gap. Whoever risks money on the absence of an event must call `refresh`.
         """
-        with self._lock, self._translate_errors():
+        self._update(may_skim=True)
+
+    def _update(self, *, may_skim: bool) -> None:
+        with self._lock:
+            try:
+                self._follow(may_skim=may_skim)
+            except DamagedStoreError:
+                self._follow(may_skim=may_skim)  # which now begins with a new file
+
+    def _follow(self, *, may_skim: bool) -> None:
+        with self._translate_errors():
+            if self._health is _Health.DAMAGED:
+                self._start_over()
             tip = self._latest_block()
-            if tip != self._polled and not (self._may_lag and self._skim(tip)):
+            is_current = may_skim and (tip == self._polled or (self._may_lag and self._skim(tip)))
+            if not is_current:
                 self._sync(tip)
             self._reach(tip)
+
+    def _start_over(self) -> None:
+        """Continue with a new file. Emptying this one would hide events from the other processes that read it."""
+        with self._index_lock:
+            self._db.close()
+            if self._reader:
+                self._reader.close()
+            self._db, self._reader = _open(self._path, self._log.first, is_damaged=True)
+            self._health = _Health.REBUILDING
+        self._loaded = self._polled = None
+        self._tips.clear()
 
     def _reach(self, tip: Tip) -> None:
         self._polled = tip
@@ -269,7 +303,11 @@ class EventStore(EventIndex):
         if self._loaded is None or self._loaded[0] != progress.generation:
             archive = Archive(fixed, self._reading, self._log.event) if self._reader else None
             start = fixed + 1 if archive else self._log.first
-            self.replace_all(archive, self._decode_from(start, ()), final_block)
+            recent = self._decode_from(start, ())
+            with self._index_lock:
+                self.replace_all(archive, recent, final_block)
+                if self._health is _Health.REBUILDING:
+                    self._health = _Health.SOUND
         else:
             start = self._loaded[1] + 1
             # A refresh skips the blocks that this process has found unchanged, and those below the anchor. So only if
@@ -289,7 +327,8 @@ class EventStore(EventIndex):
 
     @contextmanager
     def _reading(self) -> Iterator[sqlite3.Connection]:
-        assert self._reader is not None
+        if self._health is not _Health.SOUND or self._reader is None:  # a partial answer could cost money
+            raise DamagedStoreError(f"the event store {self._path} is damaged, and is being read from the chain again")
         with self._translate_errors():
             yield self._reader
 
@@ -305,23 +344,45 @@ class EventStore(EventIndex):
     def _translate_errors(self) -> Iterator[None]:
         try:
             yield
-        except sqlite3.DatabaseError as error:
+        except (sqlite3.DatabaseError, json.JSONDecodeError) as error:
+            if self._path is not None and _shows_damage(error):
+                self._health = _Health.DAMAGED
+                with suppress(OSError):  # for the next process, since a command ends before it refreshes again
+                    self._path.with_suffix(_DAMAGED).touch()
+                raise DamagedStoreError(
+                    f"the event store {self._path} is damaged", remedy="try again; it is rebuilt from the chain"
+                ) from error
             raise HydraError(
                 f"cannot access the event store {self._path} ({error})",
                 remedy="check the disk, or delete the file; it is rebuilt from the chain",
             ) from None
 
 
-def _open_file(path: Path, schema: str) -> sqlite3.Connection:
+def _shows_damage(error: Exception) -> bool:
+    # SQLite has no checksums, so damage within a value shows only when that is decoded.
+    return is_corruption(error) or isinstance(error, json.JSONDecodeError) or "malformed JSON" in str(error)
+
+
+def _open(
+    path: Path | None, first: int, *, is_damaged: bool = False
+) -> tuple[sqlite3.Connection, sqlite3.Connection | None]:
+    """Return a connection, and another for queries, since the first may wait for another process."""
+    schema = _SCHEMA.format(first=first) + INDEXES
+    if path is None:
+        return open_database(None, schema), None
     filesystem.private_directory(path.parent)
-    try:
-        return open_database(path, schema)
-    except sqlite3.OperationalError:
-        raise
-    except sqlite3.DatabaseError:  # the file is corrupt, but it is only a cache
-        for suffix in ("", "-wal", "-shm"):
-            filesystem.remove(path.with_name(path.name + suffix))
-        return open_database(path, schema)
+    marker = path.with_suffix(_DAMAGED)
+    if not is_damaged and not marker.exists():
+        try:
+            return open_database(path, schema), open_database(path, "")
+        except sqlite3.DatabaseError as error:
+            if not _shows_damage(error):
+                raise
+    _logger.warning("the event store %s is damaged; reading the network's history again", path)
+    if not all(filesystem.discard(path.with_name(path.name + suffix)) for suffix in ("", "-wal", "-shm")):
+        return open_database(None, schema), None  # on Windows, until no other process has it open
+    filesystem.remove(marker)
+    return open_database(path, schema), open_database(path, "")
 
 
 def _identity(log: Log) -> tuple[bytes, int]:

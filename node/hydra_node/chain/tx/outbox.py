@@ -24,7 +24,7 @@ from typing import Any
 import msgspec
 from filelock import FileLock, Timeout
 
-from hydra_node.chain.database import open_database
+from hydra_node.chain.database import is_corruption, open_database
 from hydra_node.chain.tx.fees import Fees
 from hydra_node.chain.tx.transactions import ContractCall
 from hydra_node.errors import HydraError
@@ -56,9 +56,6 @@ CREATE INDEX IF NOT EXISTS unreported ON entries (number) WHERE owner IS NOT NUL
 """
 
 _MAX_SQLITE_INTEGER = 2**63 - 1
-
-
-_CORRUPTION_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
 class DamagedOutboxError(HydraError):
@@ -251,7 +248,7 @@ class Outbox:
         try:
             yield
         except sqlite3.DatabaseError as error:
-            if getattr(error, "sqlite_errorcode", sqlite3.SQLITE_CORRUPT) & 0xFF in _CORRUPTION_CODES:
+            if is_corruption(error):
                 raise self._damaged(error) from None
             raise HydraError(
                 f"cannot access the outbox {self._path} ({error})",

@@ -34,10 +34,10 @@ from hydra_node.roles.contributor.admission import Admission, find_admission, re
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.datasets import manifest_entry
+from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.invitation_links import key_of
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import find_daemon
-from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 

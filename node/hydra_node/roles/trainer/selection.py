@@ -234,7 +234,9 @@ class JobFinder:
                 if isinstance(error, CHAIN_OUTAGES):
                     raise
                 # A sponsor that is offline may return at any moment, and so may space on the disk.
-                may_pass = isinstance(error, StorageError) or cause_of(error) or is_disk_full(self.options.folder.parent)
+                may_pass = (
+                    isinstance(error, StorageError) or cause_of(error) or is_disk_full(self.options.folder.parent)
+                )
                 self.defer(job_id, 0.0 if may_pass else time.monotonic() - started)
                 self.report(Notice(f"skipping job {job_id}: {error}", Topic.PASSED_OVER, job=job_id))
         return None

@@ -201,11 +201,14 @@ async def test_trainer_waits_for_the_committee_and_leaves_a_job_that_has_not_beg
         assert unallocated_stake(world.client(A)) == STAKE
 
 
-async def test_a_follower_leaves_a_job_that_nobody_else_joins(tmp_path: Path) -> None:
+async def test_a_follower_leaves_a_job_that_nobody_else_joins_for_another(tmp_path: Path) -> None:
     async with World.start(tmp_path) as world:
         job = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40)))
         await asyncio.to_thread(form_committee, world.client(VALIDATOR), job)
         trainer = await world.train(A, patience=(1, 600))
+        await trainer.wait_for(is_("joined"))
+        other = await asyncio.to_thread(lambda: world.open_job(job_spec(world, 40)))
+        await asyncio.to_thread(form_committee, world.client(VALIDATOR), other)
         assert "too few trainers" in (await trainer.wait_for(is_("failed")))["message"]
         assert unallocated_stake(world.client(A)) == STAKE
 

@@ -148,7 +148,6 @@ async def test_revocation_watcher_survives_a_corrupt_key_file(tmp_path: Path, mo
     async with asyncio.timeout(30):
         await refreshed.acquire()
         await refreshed.acquire()
-        damaged.unlink()
         await unpinned.wait()
     watch.cancel()
     assert exchange.ring.get(PAYLOAD) is None

@@ -1,54 +1,70 @@
-"""Rerunning a submission resumes it only in the same deployment and, if it is sealed, while its keys exist."""
+"""Rerunning a submission resumes it on any machine, but only in the same deployment and until it is revoked."""
 
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from unittest.mock import ANY, MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.events import Committed
+from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.contracts import lifecycle
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.unixfs import cid_of
-from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.roles.contributor import submit
-from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, commitment_of
-from tests.support.events import fast_poller
+from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter
+from tests.support.events import FakeHistory, fast_poller
+
+WALLET = Wallet.create()
+PAYLOAD = items.pack(items.Schema("u1", (1,), 1, 1), [items.Item(b"a", 0)])
+SEALED = PreparedSubmission(PAYLOAD, bytes(32), 1, bytes(32), bytes(32), sealed=True)
 
 
-async def test_forgotten_data_counts_as_a_new_submission(tmp_path: Path) -> None:
-    client = MagicMock()
-    client.address = client.submissions.address = "0x" + "11" * 20
-    client.deployment.chain_id = 1
-    submitter = Submitter(MagicMock(directory=tmp_path), client, SecretStore(tmp_path / "secrets"), 1, print)
-    payload = items.pack(items.Schema("u1", (1,), 1, 1), [items.Item(b"a", 0)])
-    prepared = PreparedSubmission(payload, bytes(32), 1, bytes(32), bytes(32), sealed=True)
-    cid = cid_of(await submitter._seal(prepared))
-    opening = submitter._store_opening(prepared, cid)
-    client.history.find.return_value = [MagicMock(commitment=opening.commitment)]
-    assert await submitter.is_committed(prepared)
-    assert submitter._store_opening(prepared, cid_of(await submitter._seal(prepared))) == opening
-
-    KeyRing(SecretStore(tmp_path / KEYS_FOLDER)).forget(cid, 1)
-    assert not await submitter.is_committed(prepared)
-
-
-@pytest.mark.parametrize(("chain", "registry", "consent"), [(2, "11", b"a"), (1, "22", b"a"), (1, "11", b"b")])
-def test_an_opening_is_not_reused_in_another_deployment(
-    tmp_path: Path, chain: int, registry: str, consent: bytes
-) -> None:
-    client = MagicMock()
-    client.address = client.submissions.address = "0x" + "11" * 20
-    client.deployment.chain_id = 1
-    submitter = Submitter(MagicMock(), client, SecretStore(tmp_path), 1, print)
-    cid = cid_of(b"")
-    submitter._store_opening(PreparedSubmission(b"", bytes(32), 1, bytes(32), b"a" * 32), cid)
-
-    client.deployment.chain_id = chain
+def client_of(wallet: Wallet = WALLET, chain: int = 1, registry: str = "11") -> MagicMock:
+    client = MagicMock(history=FakeHistory(), address=wallet.address)
+    client.history.refresh = lambda: None
+    client.sender.wallet = wallet
     client.submissions.address = "0x" + registry * 20
-    prepared = PreparedSubmission(b"", bytes(32), 1, bytes(32), consent * 32)
-    opening = submitter._store_opening(prepared, cid)
-    assert opening.commitment == commitment_of(client, 1, client.address, prepared.reveal_args(str(cid)), opening.salt)
+    client.deployment = Deployment(chain_id=chain, block=0, addresses={"registry": client.submissions.address})
+    client.derive_secret = partial(ChainClient.derive_secret, client)
+    return client
+
+
+def submitter_in(folder: Path, client: MagicMock) -> Submitter:
+    return Submitter(MagicMock(directory=folder), client, SecretStore(folder / "secrets"), 1, print)
+
+
+async def test_another_machine_resumes_a_submission_unless_it_was_revoked(tmp_path: Path) -> None:
+    client = client_of()
+    first = submitter_in(tmp_path / "old", client)._derive(SEALED)
+    commitment = first[2].commitment
+    client.history.emit(Committed, job_id=1, submission_id=5, contributor=client.address, commitment=commitment)
+    restored = submitter_in(tmp_path / "new", client)
+    assert await restored.is_committed(SEALED)
+    assert restored._derive(SEALED) == first
+
+    client.history.emit(Revoked, job_id=1, submission_id=5)
+    assert not await restored.is_committed(SEALED)
+    assert restored._derive(SEALED)[1] != first[1], "destroyed keys came back"
+
+
+def test_no_other_wallet_network_or_data_shares_a_salt_or_a_key(tmp_path: Path) -> None:
+    other_data = items.pack(items.Schema("u1", (1,), 1, 1), [items.Item(b"b", 0)])
+    cases = [
+        (client_of(), SEALED),
+        (client_of(Wallet.create()), SEALED),
+        (client_of(chain=2), SEALED),
+        (client_of(registry="22"), SEALED),
+        (client_of(), replace(SEALED, consent_hash=b"b" * 32)),
+        (client_of(), replace(SEALED, payload=other_data)),
+    ]
+    derived = [submitter_in(tmp_path, client)._derive(prepared) for client, prepared in cases]
+    secrets = {secret for _, keys, opening in derived if keys for secret in (keys.master, opening.salt)}
+    assert len(secrets) == 2 * len(cases)
 
 
 async def test_a_submission_that_a_reorg_renumbered_is_revealed(
@@ -60,6 +76,7 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     client = MagicMock()
     client.address = client.submissions.address = "0x" + "11" * 20
     client.deployment.chain_id = 1
+    client.derive_secret = WALLET.derive_secret
     client.history.find = find
     client.history.now = 10
     client.poller = fast_poller()

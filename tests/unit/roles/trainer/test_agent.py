@@ -77,6 +77,7 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
     waiting = SimpleNamespace(has_work=False, duration=86_400)
     monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: waiting)
     monkeypatch.setattr(TrainerOptions, "least_hourly_pay", lambda *_: 1)
+    monkeypatch.setattr(JobFinder, "seat_elsewhere", AsyncMock(return_value=8))
     sleep = AsyncMock()
     monkeypatch.setattr(agent, "asyncio", SimpleNamespace(sleep=sleep))
 
@@ -85,6 +86,21 @@ async def test_a_follower_stays_until_the_lots_for_a_large_model_are_drawn(
     beacon_lead = 300
     last_lot = pace.application_seconds(spec, pace.PUBLIC_CLOCK, waiting.duration) + beacon_lead
     assert sum(call.args[0] for call in sleep.await_args_list) > last_lot > agent.FORMATION_SECONDS
+
+
+async def test_a_follower_outwaits_an_absent_validator_unless_another_job_has_a_seat(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    trainer = make_trainer(monkeypatch, TrainerOptions(tmp_path, follow=True, min_pay=1), asyncio.Queue())
+    waiting = SimpleNamespace(has_work=False, duration=86_400)
+    monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", lambda *_: waiting)
+    other_job = AsyncMock(side_effect=[None] * 32 + [8])  # eight hours without one
+    monkeypatch.setattr(JobFinder, "seat_elsewhere", other_job)
+    monkeypatch.setattr(agent, "asyncio", SimpleNamespace(sleep=AsyncMock()))
+
+    await trainer._give_up_if_stalled()
+
+    assert other_job.await_count == 33
 
 
 async def test_no_stall_drives_a_follower_out_of_a_running_job_for_good(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import selectors
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -64,7 +65,7 @@ def report_to(reported: list[tuple[str, str]]) -> Listener:
 
 def make_monitor(reported: list[tuple[str, str]], history: History) -> JobMonitor:
     stub: Any = SimpleNamespace(history=history, poller=fast_poller(history.refresh))
-    return JobMonitor(stub, 7, report_to(reported))
+    return JobMonitor(stub, 7, report_to(reported), Path())
 
 
 def test_settlement_wait_survives_an_outage() -> None:

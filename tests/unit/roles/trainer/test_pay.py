@@ -1,6 +1,7 @@
 """A trainer checks each proposed result against the certified steps, while it can still be appealed."""
 
 from collections import Counter
+from pathlib import Path
 from unittest.mock import MagicMock
 
 import pytest
@@ -41,7 +42,7 @@ async def test_an_adverse_result_is_reported_with_the_command_to_appeal(
     monkeypatch.setattr(agent, "certified_samples", lambda *_: Counter(me=SAMPLES))
     warnings: list[str] = []
     earnings = agent.JobEarnings(
-        MagicMock(peer_id="me"), JobMonitor(client, 7, lambda event: warnings.append(event.message))
+        MagicMock(peer_id="me"), JobMonitor(client, 7, lambda event: warnings.append(event.message), Path())
     )
 
     result = Result(bytes(32), paid, last=False, penalties=penalties, evidence_cid="")

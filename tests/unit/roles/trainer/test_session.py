@@ -31,7 +31,7 @@ BEGUN = Head(restarts=(Restart(0, Launch([], [], 0)),))
 @pytest.fixture
 def session(tmp_path: Path) -> TrainingSession:
     """A session in the first launch."""
-    monitor = JobMonitor(MagicMock(), 7, lambda *_: None)
+    monitor = JobMonitor(MagicMock(), 7, lambda *_: None, Path())
     monitor.head = BEGUN
     job: Any = SimpleNamespace(
         job_id=7, terms=TrainingTerms(1, 1000, 40, 1, seats=64), spec=digits_program(steps=40, global_batch=20).spec

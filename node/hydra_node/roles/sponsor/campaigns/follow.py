@@ -29,11 +29,11 @@ from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.documents import fetch_policy
+from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
-from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
