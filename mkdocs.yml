@@ -56,6 +56,7 @@ nav:
       - how-to/compute-on-a-phone.md
       - how-to/run-a-trainer.md
       - how-to/run-a-node.md
+      - how-to/recover.md
       - how-to/run-a-gateway.md
       - how-to/train-locally.md
       - how-to/fine-tune.md

@@ -16,6 +16,7 @@ from __future__ import annotations
 import json
 import os
 import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +109,9 @@ def begin(sender: Any, values: plan.Values, path: Path) -> None:
         "block": factory.tx.block_number,
         "addresses": plan.addresses_of(factory.address, values),
         "origin": {"factory": factory.address, "parameters": values},
+        "release": tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))["project"][
+            "version"
+        ],
     }
     path.parent.mkdir(parents=True, exist_ok=True)
     write_private(path, json.dumps(record, indent=2).encode())

@@ -147,6 +147,10 @@ class Computers:
         deploy.fund(self._funder, self.deployment, {wallet.address: deploy.Funds(10**19, 10**23)})
         return computer
 
+    def client_of(self, wallet: Wallet) -> ChainClient:
+        """Return a client with its own outbox, as on yet another computer."""
+        return ChainClient(self.rpc, self.deployment, Sender(self.rpc, wallet, self.folder / "clients"))
+
     def restore(self, original: Computer, name: str) -> Computer:
         """Return a computer that has nothing but the wallet's file of another."""
         computer = self._bare(name)

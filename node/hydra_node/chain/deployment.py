@@ -1,5 +1,6 @@
 """The deployment file: the contract addresses on one chain, as JSON."""
 
+import contextlib
 import hashlib
 from pathlib import Path
 from typing import Annotated, Self
@@ -11,6 +12,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
+from hydra_node.system import release as releases
 from hydra_node.system import terminal
 from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.schema import Document
@@ -50,13 +52,23 @@ class Origin(Document, frozen=True, kw_only=True):
         structs.force_setattr(self, "factory", _checksummed("factory", self.factory))
 
 
-class Deployment(Document, frozen=True, kw_only=True):
-    """The contract addresses on one chain. `block` is the first deployment block, where event scans start."""
+class _Stamp(msgspec.Struct):
+    """What the deployment files of all releases have in common."""
+
+    release: str = ""
+
+
+class Deployment(Document, frozen=True, kw_only=True, omit_defaults=True):
+    """The contract addresses on one chain. `block` is the first deployment block, where event scans start.
+
+    `release` is the version of Hydra that created the contracts. Later releases may only add fields with defaults.
+    """
 
     chain_id: Annotated[int, Meta(ge=1)]
     block: Annotated[int, Meta(ge=0)]
     addresses: Annotated[dict[str, str], Meta(min_length=1, max_length=64)]
     origin: Origin | None = None
+    release: Annotated[str, Meta(max_length=64)] = ""
 
     def _validate(self) -> None:
         addresses = {name: _checksummed(f"addresses.{name}", address) for name, address in self.addresses.items()}
@@ -64,7 +76,7 @@ class Deployment(Document, frozen=True, kw_only=True):
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """Read a deployment file. Raises `InvalidDeploymentError`."""
+        """Read a deployment file. Raises `InvalidDeploymentError`, `OtherReleaseError`."""
         try:
             with path.open("rb") as file:
                 raw = file.read(MAX_FILE)
@@ -73,9 +85,14 @@ class Deployment(Document, frozen=True, kw_only=True):
                 f"the deployment file {path} cannot be read ({error.strerror})",
                 remedy="get it from the network operator, then run: hydra-node config set deployment FILE",
             ) from None
+        text = raw.decode(terminal.encoding_of(raw), errors="replace").encode()
         try:
-            return cls.from_json(raw.decode(terminal.encoding_of(raw), errors="replace").encode())
+            return cls.from_json(text)
         except ValidationError as error:
+            with contextlib.suppress(ValueError, RecursionError):
+                theirs = msgspec.json.decode(text, type=_Stamp).release
+                if theirs and not releases.is_compatible(theirs):
+                    raise releases.mismatch("this network", theirs) from None
             raise InvalidDeploymentError(f"the deployment file {path} is corrupt ({error})") from None
 
     def save(self, path: Path) -> None:
@@ -94,7 +111,19 @@ class Deployment(Document, frozen=True, kw_only=True):
     @property
     def fingerprint(self) -> str:
         """Hex digits that distinguish deployments on the same chain, too many for a link's author to match."""
-        return hashlib.sha256(self.to_json()).hexdigest()[:20]
+        return hashlib.sha256(self.replace(release="").to_json()).hexdigest()[:20]
+
+    @property
+    def is_older(self) -> bool:
+        """Whether it names an earlier release than this one."""
+        return releases.is_older(self.release)
+
+    def mismatch(self) -> releases.OtherReleaseError:
+        """Return the error for contracts that this release's code did not create."""
+        error = releases.mismatch("this network", self.release)
+        if self.is_older:
+            error.remedy += "; balance, claim, unstake and leave still work"
+        return error
 
     def check(self, rpc: Rpc) -> None:
         """Verify the chain ID and that every address has code. Raises `WrongChainError`, `InvalidDeploymentError`."""

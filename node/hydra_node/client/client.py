@@ -166,7 +166,7 @@ class Client:
 
     def balance(self) -> Balance:
         """Return the wallet's tokens, stakes and claimable rewards. This needs no password."""
-        return account.balance(self.session)
+        return account.balance(self.session.for_withdrawal())
 
     def transfer(self, amount: Amount, to: str) -> None:
         """Send tokens to an address, or to another wallet of the keystore by its name."""
@@ -178,23 +178,23 @@ class Client:
 
     def unstake(self, amount: Amount, role: RoleName = "trainer") -> int:
         """Start to unbond stake that no job holds, and return the Unix time from which `withdraw` pays it out."""
-        return account.unstake(self.session, amount, parse_role(role))
+        return account.unstake(self.session.for_withdrawal(), amount, parse_role(role))
 
     def withdraw(self, role: RoleName = "trainer") -> int:
         """Move unbonded stake back to the wallet, and return it in wei."""
-        return account.withdraw(self.session, parse_role(role))
+        return account.withdraw(self.session.for_withdrawal(), parse_role(role))
 
     def claim(self) -> int:
         """Collect the wallet's rewards, fees and refunds, and return them in wei. Also frees ended jobs' stake."""
-        return account.claim(self.session)
+        return account.claim(self.session.for_withdrawal())
 
     def transactions(self) -> list[Transaction]:
         """List the transactions that the wallet has sent from this machine, oldest first. This needs no password."""
-        return account.transactions(self.session)
+        return account.transactions(self.session.for_withdrawal())
 
     def cancel_transaction(self, number: int) -> None:
         """Replace a pending transaction by one that does nothing. The original may still be mined first."""
-        account.cancel_transaction(self.session, number)
+        account.cancel_transaction(self.session.for_withdrawal(), number)
 
     # Training jobs
 

@@ -10,7 +10,7 @@ from eth_account.hdaccount import generate_mnemonic
 from eth_account.types import Language
 
 from hydra_node.chain.addresses import parse_address
-from hydra_node.chain.contracts import deploy, verification
+from hydra_node.chain.contracts import deploy, releases
 from hydra_node.chain.contracts.generated import HydraToken
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
 from hydra_node.chain.rpc.client import Rpc
@@ -58,7 +58,7 @@ class Deployer:
                 remedy=f"restore {self.folder / 'data'} and give the --chain that wrote it; "
                 f"or, to start with an empty chain, delete {self.folder / DEPLOYMENT}",
             ) from None
-        if not verification.is_of_this_release(deployment):  # calls would revert without a reason
+        if not releases.is_of_this_release(deployment):  # calls would revert without a reason
             raise HydraError(
                 "this devnet has the contracts of another release of Hydra",
                 remedy=f"for a new devnet, use another HYDRA_HOME, or stop this one and move {self.folder} away",

@@ -4,7 +4,7 @@ import hashlib
 import logging
 import math
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol, TypeVar
@@ -13,6 +13,7 @@ from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.amounts import parse_max_fee
 from hydra_node.chain.contracts.client import ChainClient, connect
 from hydra_node.chain.contracts.verification import verify_contracts
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
@@ -61,6 +62,7 @@ class Session:
     Attributes:
         report: Receives every event.
         agrees: Answers a question before tokens are spent or something irreversible is done.
+        only_to_withdraw: Whether this is the result of `for_withdrawal`, which accepts an older release's network.
     """
 
     config: Config
@@ -68,6 +70,7 @@ class Session:
     agrees: Callable[[str], bool]
     daemon: Daemon
     given_password: Password | None = field(default=None, repr=False)
+    only_to_withdraw: bool = False
 
     def note(self, text: str) -> None:
         self.report(Note(text))
@@ -242,6 +245,16 @@ class Session:
         devnet = network_file.read(self.devnet_folder)
         return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
 
+    @property
+    def deployment_file(self) -> Path:
+        return self.config.deployment or self.devnet_folder / "deployment.json"
+
+    def for_withdrawal(self) -> "Session":
+        """Return the session for a command that only gets funds out, which works on an older release's network too."""
+        if self.only_to_withdraw or not self.has_network or not Deployment.load(self.deployment_file).is_older:
+            return self
+        return replace(self, only_to_withdraw=True)
+
     def reconfigure(self, config: Config) -> None:
         """Use another network from now on, and forget the connections to the former."""
         self.config = config
@@ -261,18 +274,20 @@ class Session:
     def connect(self, *, signing: bool, daemon: bool = False) -> ChainClient:
         """Open a new connection and verify the deployment. That of a `daemon` outlasts any outage; see `start`."""
         url = self.endpoint()
-        file = self.config.deployment or self.devnet_folder / "deployment.json"
-        wallet = self.unlock() if signing else None
-        patience = math.inf if daemon else None
-        # Only the outbox tells which of its visitors a gateway has paid.
-        repairs_outbox = daemon and not (self.node_folder / LEDGERS_FOLDER).exists()
-        folder = self.accounts_folder
         chain = connect(
-            url, file, wallet, folder, max_fee=self.max_fee, patience=patience, repairs_outbox=repairs_outbox
+            url,
+            self.deployment_file,
+            self.unlock() if signing else None,
+            self.accounts_folder,
+            max_fee=self.max_fee,
+            patience=math.inf if daemon else None,
+            # Only the outbox tells which of its visitors a gateway has paid.
+            repairs_outbox=daemon and not (self.node_folder / LEDGERS_FOLDER).exists(),
+            only_to_withdraw=self.only_to_withdraw,
         )
         chain.drand_relays = self.config.drand
         if chain.sender is not None:
-            if self.config.deployment is not None:
+            if self.config.deployment is not None and not chain.deployment.is_older:  # which can approve nothing
                 self._verify_once(chain)
             _warn_unreported(chain.sender)
         return chain

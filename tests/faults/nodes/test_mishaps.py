@@ -15,7 +15,9 @@ from pathlib import Path
 import pytest
 
 from hydra_node.chain.bindings import events
+from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.protocol.jobs.head import head_of
+from tests.support.chain.committee import skip_time
 from tests.support.commands import save
 from tests.support.computers import Computer, Computers, eventually
 
@@ -37,7 +39,7 @@ peer_key.WATCH_SECONDS = 5
 
 
 def train(computer: Computer) -> Computer:
-    return computer.start(*"stake-and-train --stake 2000 --follow --cpu-limit 0.02 --yes".split(), before=IMPATIENT)
+    return computer.start(*["stake-and-train", "--stake", "2000", "--follow", "--cpu-limit", "0.02", "--yes"], before=IMPATIENT)
 
 
 def validate(computer: Computer, before: str = "") -> Computer:
@@ -186,6 +188,8 @@ def test_the_wallets_file_restores_a_validator_between_commit_and_reveal(group: 
     dies = "import os; from hydra_validator.committee.agent import JobAgent; JobAgent._reveal = lambda *_: os._exit(9)"
     validate(group.validator, before=dies).wait_for("staked")
     assert group.network.restore(group.sponsor, "sponsor-new").start("job", "cancel", JOB, "--yes").exit_status() == 0
+    work_end = group.network.client.escrow.job(JOB).work_end
+    skip_time(group.network.client, work_end - chain_time(group.network.rpc))
     assert group.validator.exit_status() == 9
     history.refresh()
     committed = history.find(events.BallotCommitted)[-1]

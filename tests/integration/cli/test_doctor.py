@@ -76,7 +76,7 @@ def test_doctor_notices_the_contracts_of_another_release(home: Path, monkeypatch
     chain = session.connect(signing=False)
     assert not any(finding.problem for finding in check_chain(chain, session))
     monkeypatch.setattr("hydra_node.chain.contracts.plan.addresses_of", lambda *_: {})  # as after a code change
-    assert any("another release" in finding.problem for finding in check_chain(chain, session))
+    assert any("another build" in finding.problem for finding in check_chain(chain, session))
 
 
 def test_doctor_suggests_funding_an_empty_wallet(hydra: Command) -> None:

@@ -65,7 +65,7 @@ def reserve(services: Services, job_id: int, size: int) -> None:
         if job.ended_at or (job.started_at and not services.watch.is_member(int(file.name))):
             filesystem.remove(file)
         else:
-            with contextlib.suppress(FileNotFoundError):  # declined meanwhile
+            with contextlib.suppress(FileNotFoundError, ValueError):  # declined meanwhile, or damaged
                 total += int(file.read_bytes())
     if total > free_disk(services.host.store):
         raise UnsuitableJobError("not enough disk space besides this validator's other jobs")

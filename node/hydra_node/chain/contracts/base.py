@@ -34,16 +34,19 @@ class Contract:
         address: str,
         sender: Sender | None = None,
         currency: Callable[[], Currency] = lambda: BASE_UNITS,
+        require_callable: Callable[[str], None] = lambda _title: None,
     ) -> None:
         self.address = address
         self._rpc = rpc
         self._sender = sender
         self._currency = currency  # for the amounts in reverts
+        self._require_callable = require_callable
         self._views: dict[str, Any] = {}
 
     def call(self, function: str, *args: Any, gas: int | None = None) -> ContractCall:
         """Encode a call by function name, for `Sender.send`."""
         title = f"{self.NAME}.{function}"
+        self._require_callable(title)
         return ContractCall(title, self.address, encode_call(self.NAME, function, args), gas=gas)
 
     def resume(self, key: str) -> Receipt | None:
@@ -69,6 +72,7 @@ class Contract:
             self._views[name] = eth.contract(to_checksum_address(self.address), abi=[abi]).functions[name]
         function = self._views[name]
         title = f"{self.NAME}.{name}"
+        self._require_callable(title)
         outputs = function.abi["outputs"]
         try:
             result = function(*to_abi(function.abi["inputs"], args, name)).call()

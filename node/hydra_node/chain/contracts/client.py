@@ -8,8 +8,10 @@ from functools import cached_property
 from pathlib import Path
 from typing import TypeVar
 
+from hydra_node.chain import frozen
 from hydra_node.chain.abi.reverts import explaining_reverts
 from hydra_node.chain.amounts import Currency
+from hydra_node.chain.contracts import releases
 from hydra_node.chain.contracts.base import Contract, require_sender
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.chain.contracts.erc20 import read_currency
@@ -85,7 +87,7 @@ class ChainClient:
         self.poller = Poller(self._poll, intervals)
         if sender is not None:
             sender.tracker.on_mined = self.poller.wake
-            sender.tracker.decoder = LogDecoder(rpc, deployment.addresses)
+            sender.tracker.decoder = LogDecoder(rpc, deployment.addresses, only_frozen=deployment.is_older)
 
     @property
     def address(self) -> str:
@@ -191,7 +193,12 @@ class ChainClient:
         return self._at(Settlements)
 
     def _at(self, kind: type[C]) -> C:
-        return kind(self.rpc, self.deployment.address(kind.NAME), self.sender, lambda: self.currency)
+        address = self.deployment.address(kind.NAME)
+        return kind(self.rpc, address, self.sender, lambda: self.currency, self._require_callable)
+
+    def _require_callable(self, function: str) -> None:
+        if self.deployment.is_older and function not in frozen.FUNCTIONS:
+            raise self.deployment.mismatch()
 
 
 def _is_devnet(deployment: Deployment) -> bool:
@@ -230,6 +237,7 @@ def connect(
     max_fee: int = DEFAULT_MAX_FEE,
     patience: float | None = None,
     repairs_outbox: bool = False,
+    only_to_withdraw: bool = False,
 ) -> ChainClient:
     """Connect to a chain and verify that the contracts are deployed on it.
 
@@ -242,17 +250,19 @@ def connect(
         max_fee: The most wei that one transaction may cost.
         patience: Seconds for which an outage is retried once the endpoint has worked. The default suits a command.
         repairs_outbox: Whether to replace a damaged outbox; see `tx.repair`.
+        only_to_withdraw: Whether to accept an older release's contracts, of which only `chain.frozen` can be used.
 
     Returns:
         A client, read-only if there is no wallet.
 
     Raises:
         InvalidDeploymentError: The file is unreadable or a contract is missing.
+        OtherReleaseError: The contracts are those of another release.
         WrongChainError: The endpoint serves another chain.
         HydraError: The URL is malformed.
         RpcUnavailableError: No endpoint responded in time.
     """
-    deployment = Deployment.load(deployment_path)
+    deployment = releases.usable(Deployment.load(deployment_path), only_to_withdraw=only_to_withdraw)
     folder = state_dir or deployment_path.parent
     rpc = open_endpoint(rpc_url, deployment, folder, patience)
     deployment.check(rpc)

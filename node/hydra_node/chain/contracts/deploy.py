@@ -26,6 +26,7 @@ from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.tx.tracking import simulate
 from hydra_node.chain.tx.transactions import TIMEOUT, ContractCall, Receipt
 from hydra_node.errors import HydraError
+from hydra_node.system import release
 
 __all__ = ["Funds", "Parameters", "check_parameters", "creation_address", "deploy", "fund"]
 
@@ -85,6 +86,7 @@ def deploy(
             block=receipts[0].block,
             addresses=plan.addresses_of(factory, values),
             origin=Origin(factory=factory, parameters=values),
+            release=release.current(),
         )
         deployment.check(rpc)
         deployment.save(path)

@@ -9,6 +9,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import validator_weights
+from hydra_node.chain.contracts.releases import is_of_this_release
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, Origin
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.store import EventStore
@@ -66,12 +67,6 @@ def verify_contracts(rpc: Rpc, deployment: Deployment) -> None:
             )
         if int.from_bytes(_read(rpc, contract, "createdAt")) < scanned_from:
             raise InvalidDeploymentError(f"starting at block {deployment.block} would hide events", remedy=_REMEDY)
-
-
-def is_of_this_release(deployment: Deployment) -> bool:
-    """Return whether this release's code leads to the deployment's addresses. Raises HydraError."""
-    origin = _origin_of(deployment)
-    return plan.addresses_of(origin.factory, plan.parse_values(origin.parameters)) == deployment.addresses
 
 
 def check_window(rpc: Rpc, window: int) -> None:

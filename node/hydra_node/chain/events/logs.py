@@ -15,12 +15,14 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from typing import Any, NamedTuple
 
 from eth_abi.exceptions import DecodingError
 from eth_typing import Hash32
 
+from hydra_node.chain import frozen
+from hydra_node.chain.abi import artifacts
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.events.layouts import layouts_in
@@ -179,9 +181,13 @@ class Tip(NamedTuple):
 
 
 class LogDecoder:
-    """Turns raw logs into the bindings' events, given the contracts' addresses by name."""
+    """Turns raw logs into the bindings' events, given the contracts' addresses by name.
 
-    def __init__(self, rpc: Rpc, addresses: Mapping[str, str]) -> None:
+    With `only_frozen`, it skips all but the events of `chain.frozen`, since an older release may mean others otherwise.
+    """
+
+    def __init__(self, rpc: Rpc, addresses: Mapping[str, str], *, only_frozen: bool = False) -> None:
+        self._only_frozen = only_frozen
         self._rpc = rpc
         self._contracts = {address.lower(): name for name, address in addresses.items()}
         self.time_of = lru_cache(_TIMESTAMP_CACHE_SIZE)(self._fetch_time)
@@ -210,6 +216,8 @@ class LogDecoder:
         log = record.raw
         contract = self._contracts[str(log["address"]).lower()]
         topics = [_to_bytes(topic) for topic in log["topics"]]
+        if self._only_frozen and not _is_frozen(contract, topics):
+            return None
         try:
             layout = layouts_in(contract)[topics[0]]
             fields = layout.decode(topics[1:], _to_bytes(log["data"]))
@@ -241,7 +249,7 @@ class EventLog:
     ) -> None:
         self._rpc = rpc
         self.first = deployment.block
-        self._decoder = LogDecoder(rpc, deployment.addresses)
+        self._decoder = LogDecoder(rpc, deployment.addresses, only_frozen=deployment.is_older)
         addresses = [
             address.lower() for name, address in deployment.addresses.items() if with_transfers or name != _ERC20
         ]
@@ -307,6 +315,14 @@ class EventLog:
                 longer = (end - start + 1) * 5 // 4 + 1
                 self._chunk = min(self._max_chunk, max(self._chunk, longer))
                 return LogRange(start, end, self._decoder.records(logs))
+
+
+def _is_frozen(contract: str, topics: Sequence[bytes]) -> bool:
+    layout = layouts_in(contract).get(topics[0]) if topics and contract in _contract_names() else None
+    return layout is not None and layout.kind is not None and layout.kind.__name__ in frozen.EVENTS
+
+
+_contract_names = cache(artifacts.names)
 
 
 def _to_bytes(value: str | bytes) -> bytes:

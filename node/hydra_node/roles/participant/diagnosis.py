@@ -11,7 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from hydra_node.chain.amounts import format_coin
-from hydra_node.chain.contracts import beacon, requirements, verification
+from hydra_node.chain.contracts import beacon, releases, requirements
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
@@ -188,11 +188,8 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
 
 def check_contracts(deployment: Deployment) -> str:
     """Check that the contracts are this release's. Calls to those of another would revert without a reason."""
-    if not verification.is_of_this_release(deployment):
-        raise HydraError(
-            f"the contracts on chain {deployment.chain_id} are those of another release of Hydra",
-            remedy="install the release that this network uses, or join or start a network of this release",
-        )
+    if not releases.is_of_this_release(deployment):
+        raise deployment.mismatch()
     return f"connected to chain {deployment.chain_id} with {len(deployment.addresses)} contracts"
 
 
