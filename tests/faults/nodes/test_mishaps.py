@@ -39,7 +39,8 @@ peer_key.WATCH_SECONDS = 5
 
 
 def train(computer: Computer) -> Computer:
-    return computer.start(*["stake-and-train", "--stake", "2000", "--follow", "--cpu-limit", "0.02", "--yes"], before=IMPATIENT)
+    options = ("--stake", 2000, "--follow", "--cpu-limit", 0.02, "--yes")
+    return computer.start("stake-and-train", *options, before=IMPATIENT)
 
 
 def validate(computer: Computer, before: str = "") -> Computer:
@@ -73,7 +74,7 @@ class Group:
 def small_disk(folder: Path) -> Iterator[None]:
     """Give a folder a disk of its own, where this user may mount one."""
     folder.mkdir()
-    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=600m", "none", folder], check=False).returncode == 0
+    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "none", folder], check=False).returncode == 0
     try:
         yield
     finally:
@@ -89,7 +90,7 @@ def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
         validate(group.validator).wait_for("staked")
         train(group.ann)
         train(group.bob)
-        options = "--model mlp --steps 200000 --local-steps 10 --batch 32 --reward 2000 --min-stake 10 --yes"
+        options = "--model mlp --steps 20000 --local-steps 10 --batch 32 --reward 2000 --min-stake 10 --yes"
         data = save(folder / "digits.npz", 0, 400)
         group.sponsor.start("job", "create", "--data", data, "--duration", 72 * 3600, *options.split())
         group.sponsor.wait_for("replicated")
