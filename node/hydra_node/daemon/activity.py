@@ -141,7 +141,7 @@ def read_all(home: Path) -> list[Activity]:
     """Return the reports of all wallets that have trained in a home, by name."""
     found = []
     for file in sorted(folder_of(home).glob("trainers/*.json")):
-        with contextlib.suppress(msgspec.DecodeError, RecursionError):  # of another release; a start replaces it
+        with contextlib.suppress(ValueError, RecursionError):  # damaged, or of another release; a start replaces it
             found.append(_verified(msgspec.json.decode(read_shared(file), type=Activity)))
     return found
 

@@ -181,7 +181,7 @@ def _published(path: Path, text: str) -> Iterator[None]:
 def _known_peers(directory: Path) -> list[PeerAddress]:
     """Return the address of the directory's node, if it runs, and those of the peers that it has saved."""
     saved = [each for each in read_addresses(directory / "peer" / PEERSTORE_FILE) if each.relay is None]
-    with contextlib.suppress(FileNotFoundError, InvalidAddressError):
+    with contextlib.suppress(FileNotFoundError, InvalidAddressError, UnicodeDecodeError):
         saved.append(PeerAddress.parse((directory / ADDRESS_FILE).read_text(encoding="ascii")))
     return saved[-MAX_SAVED_PEERS:]  # the file lists the most recent last
 

@@ -125,8 +125,8 @@ class Session:
         if self.host_key is None:
             return wallet.address
         try:
-            return filesystem.read_shared(self._address_file(self.host_key, wallet.address)).decode()
-        except FileNotFoundError:
+            return parse_address(filesystem.read_shared(self._address_file(self.host_key, wallet.address)).decode())
+        except (FileNotFoundError, UnicodeDecodeError, HydraError):  # unlocking the wallet writes it again
             return None
 
     def record_address(self, wallet: Wallet) -> str:

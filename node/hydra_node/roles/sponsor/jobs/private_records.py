@@ -32,7 +32,7 @@ def load_record(file: Path, kind: type[T]) -> T | None:
         return msgspec.json.decode(filesystem.read_shared(file), type=kind)
     except FileNotFoundError:
         return None
-    except (OSError, msgspec.DecodeError, HydraError, RecursionError) as error:
+    except (OSError, ValueError, HydraError, RecursionError) as error:
         # An export must not fail because of an evaluation.
         _log.warning("ignoring %s: %s", file, error)
         return None
