@@ -127,8 +127,12 @@ class Computers:
             chain = launch(ChainSpec("anvil", 1, 1337), folder / "chain.log")
             stack.callback(chain.stop)
             self = cls(folder, chain)
-            stack.callback(lambda: [each.kill() for each in self._computers])
+            stack.callback(self._switch_off)
             yield self
+
+    def _switch_off(self) -> None:
+        for computer in self._computers:
+            computer.kill()
 
     @contextlib.contextmanager
     def chain_asleep(self) -> Iterator[None]:

@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import WalletNotFoundError
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.events import InBackground, Listener, Serving
+from hydra_node.events import Event, InBackground, Listener, Serving
 from hydra_node.p2p.errors import InvalidAddressError
 from hydra_node.p2p.tasks import TaskOwner, in_background
 from hydra_node.session import peer_key
 from hydra_node.session.config import InvalidConfigError, read_setting
 from hydra_node.session.election import Candidate
+from hydra_node.session.recovery import Recovery
 from hydra_node.session.registry import Rank, Registration, register
 from hydra_node.session.session import Session
 from hydra_node.system import filesystem, terminal
@@ -114,7 +115,8 @@ class WalletNode:
             candidate = Candidate(self.folder, me, start)
             async with candidate.run_election():
                 assert candidate.host is not None
-                async with in_background(peer_key.watch(candidate.host, partial(self.guest, client))):
+                watch = partial(peer_key.watch, candidate.host, partial(self.guest, client))
+                async with in_background(Recovery(self.folder, _log_event).run(watch)):
                     yield candidate.host, me
 
     @contextlib.asynccontextmanager
@@ -134,10 +136,9 @@ class WalletNode:
         """
         from hydra_node.p2p.node.peer import PeerOptions
         from hydra_node.protocol.campaigns.keys import KeyExchange
-        from hydra_node.session.recovery import Recovery
 
         tasks = TaskOwner()
-        recovery = Recovery(self.folder, lambda event: log.warning("%s", event))
+        recovery = Recovery(self.folder, _log_event)
         async with self._peer(client, options or PeerOptions(relay_limit=0), is_named=is_named) as host:
             try:
                 if client is not None:
@@ -251,6 +252,10 @@ class WalletNode:
                     await asyncio.to_thread(rendezvous.announce, client, host.identity, host.address)
                 await stack.enter_async_context(rendezvous.discover_peers(host.node, client))
             yield host
+
+
+def _log_event(event: Event) -> None:
+    log.warning("%s", event)
 
 
 def served_by(client: ChainClient | None) -> dict[str, str]:

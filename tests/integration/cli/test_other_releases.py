@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -86,7 +87,8 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
         skip_time(validator, JOB.duration - CAMPAIGN.reveal_seconds)
         before.submissions.reveal(submission, *revealed, bytes(32))
         tree = RewardTree(job, [Reward(wallet.address.lower(), 5 * HYDRA, bytes(32))])
-        document = host.ipfs.put_node({"leaves": [*tree.leaves()], "unknown to later releases": 1})
+        published: Any = {"leaves": tree.leaves(), "unknown to later releases": 1}
+        document = host.ipfs.put_node(published)
         decide(validator, job, Result(tree.root, tree.total, last=True, penalties=[], evidence_cid=str(document)))
         skip_time(validator, validator.escrow.job(job).appeal_seconds + 1)
         lifecycle.advance(validator, job)
