@@ -74,7 +74,7 @@ class Group:
 def small_disk(folder: Path) -> Iterator[None]:
     """Give a folder a disk of its own, where this user may mount one."""
     folder.mkdir()
-    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1g", "none", folder], check=False).returncode == 0
+    mounted = subprocess.run(["mount", "-t", "tmpfs", "-o", "size=20g", "none", folder], check=False).returncode == 0
     try:
         yield
     finally:
@@ -158,6 +158,7 @@ def test_nodes_wait_for_space_and_say_so_once(group: Group) -> None:
     if not all(each.home.is_mount() for each in affected):
         pytest.skip("mounting a tmpfs needs root")
     for each in affected:
+        subprocess.run(["mount", "-o", "remount,size=200m", each.home], check=True)  # the filler occupies memory
         subprocess.run(["dd", "if=/dev/zero", f"of={each.home}/filler", "bs=4k"], capture_output=True, check=False)
     for each in affected:
         each.wait_for("disk_full")
