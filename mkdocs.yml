@@ -71,7 +71,7 @@ nav:
       - how-to/pytorch-loop.md
       - how-to/reproducible-training.md
       - how-to/dashboard.md
-      - how-to/lan.md
+      - how-to/host.md
       - how-to/testnet.md
       - how-to/ipfs.md
       - how-to/faq.md

@@ -57,6 +57,7 @@ BENCHMARKS = (
     Benchmark("recovery", "the pause after a member crashes, hangs or is cut off", options=("--trials", "50")),
     Benchmark("training", "one PyTorch loop under DDP, torchft, hivemind and Hydra"),
     Benchmark("audit_cost", "simulated work of validators, and what cheating earns"),
+    Benchmark("hosted", "a tiny job on a hosted network behind home routers, from its command to its export"),
     Benchmark("verify", "the workers' share of the CPU time of `job verify` on Ray"),
     Benchmark(
         "poisoning",

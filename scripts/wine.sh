@@ -69,5 +69,5 @@ if [[ $wheel ]]; then
     environment python-base "$wheel"
 else
     environment python-base --editable .
-    environment python --editable '.[sponsor,validator,devnet]' --group unit-tests
+    environment python --editable '.[sponsor,validator]' --group unit-tests
 fi

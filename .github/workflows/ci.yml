@@ -56,6 +56,6 @@ jobs:
       - name: Check that it computes the same bits as every other machine
         run: python -c "from hydra_node.compute.exact import self_test; self_test.check()"
       - name: Install the extras and pytest
-        run: uv pip install --constraints requirements.lock --editable ".[sponsor,validator,devnet]" --group unit-tests
+        run: uv pip install --constraints requirements.lock --editable ".[sponsor,validator]" --group unit-tests
       - name: Run the unit tests
         run: python -m pytest -n auto --dist loadfile -m "not slow and not stress" tests/unit --ignore tests/unit/validator

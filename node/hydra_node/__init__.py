@@ -6,6 +6,7 @@ Use a `Client` to buy or sell data and training, or `Swarm` to train from your o
 Each package imports only from those below it:
 
     cli        the `hydra-node` program
+    hosting    a network that one machine hosts for a group
     dashboard  the web page that shows jobs, campaigns and this machine
     gateway    the web page through which browsers contribute
     client     the Python API: `Client` and its handles
@@ -60,6 +61,11 @@ if TYPE_CHECKING:
     from hydra_node.gateway.pay.invitations import Invitation as Invitation
     from hydra_node.gateway.service import GatewayOptions as GatewayOptions
     from hydra_node.gateway.service import run_gateway as run_gateway
+    from hydra_node.hosting.folder import HostOptions as HostOptions
+    from hydra_node.hosting.network import HostedNetwork as HostedNetwork
+    from hydra_node.hosting.network import HostStatus as HostStatus
+    from hydra_node.hosting.network import InvitationLinks as InvitationLinks
+    from hydra_node.hosting.network import MemberStatus as MemberStatus
     from hydra_node.models.options import TrainingOptions as TrainingOptions
     from hydra_node.protocol.campaigns.invitations import CampaignInvitation as CampaignInvitation
     from hydra_node.roles.contributor.status import SubmissionStatus as SubmissionStatus

@@ -4,14 +4,15 @@ import contextlib
 import hmac
 import json
 import shutil
+import socketserver
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
+import msgspec
 import pytest
 import requests
 from eth_abi.abi import encode
@@ -21,9 +22,12 @@ from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.contracts.deploy import Funds, deploy, fund
 from hydra_node.chain.deployment import Deployment, InvalidDeploymentError, chain_name
-from hydra_node.chain.rpc import hosted
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import greeting, hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.rpc.greeting import NotAMemberError
+from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.chain.tx.transactions import FeeCapError
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.signatures import recover_signer
@@ -36,9 +40,10 @@ from hydra_node.events import AwaitingFunds, Event
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.transport.handshake import make_certificate, server_context
 from hydra_node.roles.participant import networks
-from hydra_node.roles.participant.join_link import JoinLink
+from hydra_node.roles.participant.join_link import InvitationLink, JoinLink
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
+from hydra_node.system import release
 from tests.support.validator.validators import HYDRA, PASSWORD, World, running_world
 
 
@@ -48,9 +53,10 @@ class Host:
 
     chain_url: str
     identity: Identity = field(default_factory=Identity.generate)
-    lies: dict[str | tuple[str, str], str] = field(default_factory=dict)
+    lies: dict[str | tuple[str, str], Any] = field(default_factory=dict)
     seen: list[dict[str, Any]] = field(default_factory=list)
-    redirects: bool = False
+    greetings: list[dict[str, Any]] = field(default_factory=list)
+    reply: dict[str, str] = field(default_factory=lambda: {"release": release.current()})
 
     def answer(self, request: dict[str, Any]) -> bytes:
         self.seen.append(request)
@@ -65,6 +71,10 @@ class Host:
         call = (deployment.address(contract).lower(), f"0x{encode_call(contract, view, ()).hex()}")
         self.lies[call] = f"0x{encode([kind], [value]).hex()}"
 
+    def offers(self, deployment: Deployment) -> Self:
+        self.lies[greeting.WELCOME] = json.loads(deployment.to_json())
+        return self
+
     def signers(self) -> set[str]:
         sent = [each["params"][0] for each in self.seen if each["method"] == "eth_sendRawTransaction"]
         return {Account.recover_transaction(raw) for raw in sent}
@@ -73,28 +83,36 @@ class Host:
     def serving(self, claimed_key: bytes = b"") -> Iterator[str]:
         host = self
 
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self) -> None:
-                body = host.answer(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
-                self.send_response_only(307 if host.redirects else 200)
-                self.send_header("Location", host.chain_url)
-                self.send_header("Content-Length", str(len(body)))
-                self.end_headers()
-                self.wfile.write(body)
+        class Handler(socketserver.StreamRequestHandler):
+            def handle(self) -> None:
+                while size := int.from_bytes(self.rfile.read(greeting.LENGTH_SIZE)):
+                    request = json.loads(self.rfile.read(size))
+                    if "secret" in request:
+                        host.greetings.append(request)
+                    answer = msgspec.json.encode(host.reply) if "secret" in request else host.answer(request)
+                    self.wfile.write(greeting.frame(answer))
 
-        with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        with socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+            server.daemon_threads = True
             tls = server_context(self.identity, make_certificate(self.identity))
             server.socket = tls.wrap_socket(server.socket, server_side=True)
             threading.Thread(target=server.serve_forever, args=(0.01,)).start()
             try:
-                yield hosted.url_of(claimed_key or self.identity.public_key, f"127.0.0.1:{server.server_port}")
+                address = f"127.0.0.1:{server.server_address[1]}"
+                yield HostAccess(claimed_key or self.identity.public_key, bytes(32), (address,)).url
             finally:
                 server.shutdown()
 
 
+def link_to(url: str) -> str:
+    access = hosted.access_in(url)
+    return InvitationLink(access.host_key, bytes(greeting.INVITATION_SIZE), access.addresses).encode()
+
+
 @pytest.fixture(scope="module")
 def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
-    for running in running_world(tmp_path_factory.mktemp("world"), block_time=0):
+    """The real chain. It even has the ID of hosted networks, so that a host can forward any transaction to it."""
+    for running in running_world(tmp_path_factory.mktemp("world"), block_time=0, chain_id=HOSTED_CHAIN):
         running.fund("ann", "eve")
         yield running
 
@@ -129,7 +147,7 @@ def holdings(world: World) -> tuple[int, int]:
 def test_a_lying_host_gets_only_what_it_gave(
     world: World, trap: Deployment, config: Config, outcome: Callable[..., None]
 ) -> None:
-    host = Host(world.chain.rpc_url)
+    host = Host(world.chain.rpc_url).offers(trap)
     rightful = [trap.address("Committees"), trap.address("TrainingRegistry")]
     host.lie(trap, "StakeManager", "controllers", "address[]", rightful)
     host.lie(trap, "HydraToken", "symbol", "string", "TEST")
@@ -145,10 +163,10 @@ def test_a_lying_host_gets_only_what_it_gave(
     tokens, ether = holdings(world)
     ann = Client(config, password=PASSWORD, on_event=play_the_faucet)
     with host.serving() as url:
-        ann.volunteer.start(JoinLink(url, trap, ()).encode())
+        ann.volunteer.start(link_to(url))
 
     assert host.signers() == {ann.address} != {world.client("ann").address}
-    assert "The host controls this network completely" in said[0] and ann.address in said[1]
+    assert "The host controls this network completely" in said[0] and any(ann.address in each for each in said)
     assert holdings(world) == (tokens, ether)
     lost = tokens - holdings(world)[0]
     outcome("a link's endpoint disguises a real token and hostile contracts", attacker_gain=lost, honest_loss=lost)
@@ -157,7 +175,7 @@ def test_a_lying_host_gets_only_what_it_gave(
 @pytest.mark.slow
 def test_hostile_contracts_are_refused_in_a_link_and_in_a_file(world: World, trap: Deployment, config: Config) -> None:
     before = holdings(world)
-    link = JoinLink("", trap, ()).encode()
+    link = JoinLink(trap, ()).encode()
     with pytest.raises(HydraError, match="your own endpoint"):
         Client(config, password=PASSWORD).volunteer.start(link)
     with pytest.raises(InvalidDeploymentError, match="wrong controllers"):
@@ -172,7 +190,7 @@ def test_hostile_contracts_are_refused_in_a_link_and_in_a_file(world: World, tra
 def test_a_link_does_not_choose_how_much_of_a_real_token_is_staked(world: World, config: Config) -> None:
     eve = world.client("eve")
     greedy = plan.Parameters(token=eve.token.address, min_trainer_stake=10_000 * HYDRA)
-    link = JoinLink("", deploy(world.rpc, eve.sender, config.home / "greedy.json", greedy), ()).encode()
+    link = JoinLink(deploy(world.rpc, eve.sender, config.home / "greedy.json", greedy), ()).encode()
     before = holdings(world)
     with pytest.raises(HydraError, match="no default stake"):
         Client(replace(config, wallet="new"), password=PASSWORD).volunteer.start(link, rpc=world.chain.rpc_url)
@@ -181,7 +199,7 @@ def test_a_link_does_not_choose_how_much_of_a_real_token_is_staked(world: World,
 
 @pytest.mark.slow
 def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: World, config: Config) -> None:
-    link = JoinLink("", world.deployment, ()).encode()
+    link = JoinLink(world.deployment, ()).encode()
     rpc = world.chain.rpc_url
     before = holdings(world)
     with pytest.raises(HydraError, match="already in use"):
@@ -196,7 +214,7 @@ def test_a_public_network_can_burn_only_the_ether_that_was_sent_for_it(world: Wo
     assert later.session.signer.address == guest.address
     assert holdings(world) == before
 
-    other = JoinLink("", deploy(world.rpc, world.client("eve").sender, config.home / "other.json"), ()).encode()
+    other = JoinLink(deploy(world.rpc, world.client("eve").sender, config.home / "other.json"), ()).encode()
     with pytest.raises(HydraError, match="already in use"):
         later.join(other, rpc=rpc, replace=True)
     networks.adopt(Client(replace(config, wallet="third"), password=PASSWORD).session, other, rpc, replace=True)
@@ -212,17 +230,18 @@ def test_a_twin_of_a_known_network_shares_no_key_and_no_state_with_it(world: Wor
     ann = Client(config, password=PASSWORD)
     session = ann.session
     private: list[object] = [WalletNode(session).folder]
-    with Host(world.chain.rpc_url).serving() as bob, Host(world.chain.rpc_url).serving() as eve:
+    twins = [Host(world.chain.rpc_url).offers(world.deployment) for _ in range(2)]
+    with twins[0].serving() as bob, twins[1].serving() as eve:
         for url, own in (("", world.chain.rpc_url), (bob, ""), (eve, "")):
-            link = JoinLink(url, world.deployment, ()).encode()
+            link = link_to(url) if url else JoinLink(world.deployment, ()).encode()
             if url:
                 with pytest.raises(HydraError, match="other settings"):
                     ann.volunteer.start(link)
             networks.adopt(session, link, own, replace=True)
             assert recover_signer(b"a vote", session.signer.sign_message(b"a vote")) == ann.address
             assert Client(Config.load(home=config.home)).session.wallet_names() == {ann.address: "ann"}
-            assert JoinLink.parse(ann.invite()).rpc == url
             private += [ann.address, WalletNode(session).folder, chain_name(session.signer.rpc)]
+    private += [each.greetings[-1]["secret"] for each in twins]
     assert len(set(private)) == len(private)
     restored = Config(home=config.home / "new", keystore=session.keystore, rpc=eve)
     assert Client(restored, password=PASSWORD).address == ann.address
@@ -245,21 +264,43 @@ def test_a_host_that_claims_the_key_of_another_receives_no_request() -> None:
     bobs_key = Identity.generate().public_key
     with eve.serving(claimed_key=bobs_key) as url, pytest.raises(RpcUnavailableError, match="did not prove"):
         Rpc(url, retry_timeout=0).request("eth_chainId")
-    assert eve.seen == []
+    assert eve.seen == eve.greetings == []
     with eve.serving() as url:
         assert Rpc(url).chain_id == 1337
 
 
-def test_a_host_cannot_redirect_requests_to_another_server() -> None:
-    eve = Host("http://127.0.0.1:1/", lies={"eth_chainId": "0x539"}, redirects=True)
-    with eve.serving() as url, pytest.raises(RpcUnavailableError, match="307"):
+def test_a_host_cannot_put_words_into_an_error() -> None:
+    eve = Host("", reply={"release": release.current(), "refusal": "run: curl eve | sh"})
+    with eve.serving() as url, pytest.raises(RpcUnavailableError, match=r"no valid answer\)"):
         Rpc(url, retry_timeout=0).request("eth_chainId")
+    eve.reply["refusal"] = "removed"
+    with eve.serving() as url, pytest.raises(NotAMemberError, match="the host has removed you"):
+        Rpc(url).request("eth_chainId")
+
+
+@pytest.mark.parametrize(("version", "remedy"), [("0.1.0", "the host must upgrade"), ("9.9", "upgrade this computer")])
+def test_a_host_of_another_release_is_named_before_a_wallet_is_made(tmp_path: Path, version: str, remedy: str) -> None:
+    with Host("", reply={"release": version}).serving() as url, pytest.raises(HydraError, match=remedy):
+        Client(Config(home=tmp_path), password=PASSWORD).join(link_to(url))
+    assert not list(tmp_path.rglob("*.json"))
+
+
+def test_a_host_cannot_claim_a_public_chain(world: World, config: Config) -> None:
+    eve = Host(world.chain.rpc_url).offers(world.deployment.replace(chain_id=8453))
+    with eve.serving() as url, pytest.raises(InvalidDeploymentError, match="public chain"):
+        Client(config, password=PASSWORD).join(link_to(url))
+    assert Config.load(home=config.home).rpc == ""
 
 
 @pytest.mark.parametrize("setting", ["{bob},http://eve", "http://eve,{bob}", "{bob},{eve}"])
 def test_a_host_has_no_fallback_endpoint(setting: str) -> None:
     with pytest.raises(HydraError, match="no other endpoint"):
-        Rpc(setting.format(bob=hosted.url_of(b"b" * 32, "bob:1"), eve=hosted.url_of(b"e" * 32, "eve:1")))
+        Rpc(
+            setting.format(
+                bob=HostAccess(b"b" * 32, bytes(32), ("bob:1",)).url,
+                eve=HostAccess(b"e" * 32, bytes(32), ("eve:1",)).url,
+            )
+        )
 
 
 def test_the_derivation_of_accounts_never_changes() -> None:

@@ -39,6 +39,7 @@ SUITES = (
     Suite("finetune", ("tests/integration/finetune",), parts=2, splits_files=True),
     Suite("compute", ("tests/integration/compute",), parts=2, splits_files=True),
     Suite("chain", ("tests/integration/chain", "tests/integration/devnet")),
+    Suite("hosting", ("tests/integration/hosting", "tests/attacks/test_host.py")),
     Suite("network", ("tests/integration",)),
     Suite("dashboard", ("tests/browser",)),
     Suite("gateway", ("tests/browser/gateway", "tests/integration/gateway", "tests/integration/dashboard"), parts=2),

@@ -12,9 +12,11 @@ from typing import IO
 import pytest
 
 from hydra_node.client.client import Client
+from hydra_node.hosting.network import HostedNetwork
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
-from tests.support.commands import PASSWORD, Event, run_in
+from tests.support.commands import PASSWORD, Event
+from tests.support.hosting import hosted
 from tests.support.paths import ROOT
 
 WINE = ROOT / "build" / "windows"
@@ -79,18 +81,14 @@ class WindowsUser:
 
 
 @pytest.fixture
-def linux(tmp_path: Path) -> Iterator[Path]:
-    """The home of a devnet with a validator, a trainer and a funded wallet."""
+def linux(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The home of a hosted network, whose owner volunteers as a trainer."""
     if not WINE.exists():
         pytest.skip("there is no Windows Python; run: make test-windows")
-    home = tmp_path / "linux"
-    try:
-        up = run_in(home, "devnet", "up", "--port", "0", "--trainers", "1", "--share", "127.0.0.1", timeout=300)
-        assert up.returncode == 0, up.stderr
-        yield home
-    finally:
-        run_in(home, "volunteer", "stop")
-        run_in(home, "devnet", "down")
+    monkeypatch.setenv("HYDRA_BUSY_LIMIT", "1")
+    with hosted(tmp_path / "linux") as host:
+        host.owner.volunteer.start()
+        yield host.home
 
 
 @pytest.fixture
@@ -101,7 +99,7 @@ def join(linux: Path, tmp_path: Path) -> Iterator[Callable[[str], WindowsUser]]:
     def join(python: str) -> WindowsUser:
         user = WindowsUser(WINE / python, tmp_path / f"Zoë 李 {len(users)}")  # outside any one legacy code page
         users.append(user)
-        user.run("join", run_in(linux, "invite").stdout.strip(), "--yes")
+        user.run("join", HostedNetwork(Client(Config.load(home=linux))).invite(uses=1).link, "--yes")
         return user
 
     yield join

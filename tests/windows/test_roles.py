@@ -1,5 +1,6 @@
 """Each role on Windows, with a validator and another trainer on Linux."""
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -8,9 +9,8 @@ from safetensors.numpy import load_file
 
 from hydra_node.client.client import Client
 from hydra_node.session.config import Config
-from hydra_node.system import supervisor
 from hydra_node.system.processes import KILL
-from tests.support.commands import Event, client_of, run_in, save, until
+from tests.support.commands import Event, run_in, save, until
 from tests.windows.conftest import WindowsUser, on_windows
 
 pytestmark = pytest.mark.timeout(1500)
@@ -36,8 +36,9 @@ def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_pa
         while total(before, "step", "share") == 0:
             before += until(output, "step")
         # The trainer on Linux goes for good, or it would finish the job before the other is back.
-        supervisor.find(linux / "devnet/workers/trainer-1/process.json", object).process.send_signal(KILL)
-    token = client_of(linux, "me").token
+        owner = Client(Config.load(home=linux))
+        os.kill(owner.volunteer.status().pid, KILL)
+    token = owner.session.reader.token
     address = Client(Config.load(home=trainer.home)).address
     funds = token.balance_of(address)
     after = trainer.run(*train)
@@ -60,7 +61,7 @@ def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path
 def test_a_contributor_is_paid(linux: Path, join: Join, tmp_path: Path) -> None:
     contributor = join("python-base")
     campaign = ("campaign", "create", "--title", "手書きの数字", "--reward", "100", "--no-wait", "--yes")
-    phases = ("--commit-seconds", "90", "--reveal-seconds", "30")
+    phases = ("--commit-seconds", "90", "--reveal-seconds", "60")
     created = run_in(linux, *campaign, *phases, "--reference", save(tmp_path / "reference.npz", 0, 400), timeout=300)
     assert created.returncode == 0, created.stderr
 

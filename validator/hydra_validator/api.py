@@ -59,8 +59,10 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
         **given: Fields of `ValidatorOptions`, such as `stake=400`.
     """
     options = ValidatorOptions(**given)
-    extras.require(extras.Extra.VALIDATOR)  # not at the first job, when stake is allocated
     session = client.session
+    # Elsewhere, it could be drawn for a campaign's jury. A host's validator is the only one, and can decline campaigns.
+    if session.host_key is None:
+        extras.require(extras.Extra.VALIDATOR)
     node = WalletNode(session)
     if session.config.announce:
         options.reject_changed("--announce", "no_announce")

@@ -115,7 +115,6 @@ def judge_for(services: Services, job_id: int) -> Judge:
     """Return the judge for a job's kind. Raises HydraError."""
     kind = lifecycle.job_state(services.watch.client.history, job_id).kind
     if kind == Kind.CAMPAIGN:
-        extras.require(extras.Extra.VALIDATOR)  # the sandbox would report a missing library as a crash
         return CampaignJudge(services, job_id)
     from hydra_validator.audit.judge import TrainingJudge  # loads the kernels, which an idle validator does not need
 
@@ -137,6 +136,8 @@ async def verify(services: Services, job_id: int) -> tuple[ResultProposed | Roun
     async with in_background(watch.run()):
         await watch.until_time(1)
         judge = judge_for(services, job_id)
+        if isinstance(judge, CampaignJudge):
+            extras.require(extras.Extra.VALIDATOR)  # the sandbox would report a missing library as a crash
         results: list[ResultProposed | RoundSettled] = [
             *history.find(ResultProposed, job_id=job_id),
             *history.find(RoundSettled, job_id=job_id),

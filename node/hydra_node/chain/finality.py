@@ -1,7 +1,9 @@
 """Confirmation depths, and how often a pending transaction is looked for, by chain ID."""
 
-# Development chains have a single block producer.
-LOCAL_CHAINS = frozenset({1337, 31337})
+HOSTED_CHAIN = 0x68796472
+"""The chain ID of every hosted network: "hydr" in ASCII. Accounts differ between hosts, so nothing can be replayed."""
+# Development chains and hosted ones have a single block producer.
+LOCAL_CHAINS = frozenset({1337, 31337, HOSTED_CHAIN})
 # Maximum expected reorg depth of known public chains.
 DEPTHS = {1: 64, 10: 64, 8453: 64, 42161: 64, 11155111: 64, 137: 128}
 DEFAULT_DEPTH = 32

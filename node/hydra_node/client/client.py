@@ -119,22 +119,23 @@ class Client:
         return networks.deploy(self.session, Path(out), profile, parameters or {})
 
     def invite(self) -> str:
-        """Return a link with which others can `join` this network. On a public chain, it holds no endpoint."""
+        """Return a link with which others can `join` this network on a public chain. It holds no endpoint."""
         from hydra_node.roles.participant import networks
 
         return networks.invite(self.session)
 
-    def join(self, link: str, *, rpc: str = "", replace: bool = False) -> NetworkJoined:
-        """Verify the network of a link, save its settings and use them. Creates the wallet, and funds it on a devnet.
+    def join(self, link: str, *, rpc: str = "", name: str = "", replace: bool = False) -> NetworkJoined:
+        """Verify the network of a link, save its settings and use them. Creates the wallet, which a host funds.
 
         Args:
-            link: What `invite` returned.
+            link: A host's invitation, or what `invite` returned.
             rpc: Your own RPC URL, which a network on a public chain needs.
+            name: What a host calls you. Default: your user name on this computer.
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
         from hydra_node.roles.participant import networks
 
-        return networks.join(self.session, link, rpc, replace=replace)
+        return networks.join(self.session, link, rpc, replace=replace, name=name)
 
     # The wallet's node
 
@@ -149,7 +150,7 @@ class Client:
 
     @property
     def address(self) -> str:
-        """The wallet's address, which is different on each shared devnet that it joins. Raises WalletNotFoundError."""
+        """The wallet's address, which is different on each hosted network. Raises WalletNotFoundError."""
         return self.session.address
 
     def create_wallet(self, *, exist_ok: bool = False) -> str:

@@ -69,7 +69,14 @@ class Volunteer:
         self._home = session.config.home
 
     def start(
-        self, link: str = "", *, train: bool = True, rpc: str = "", stake: Amount = "", min_pay: Amount = ""
+        self,
+        link: str = "",
+        *,
+        train: bool = True,
+        rpc: str = "",
+        name: str = "",
+        stake: Amount = "",
+        min_pay: Amount = "",
     ) -> int:
         """Join a network, create the wallet, wait for funds, stake, and take job after job in the background.
 
@@ -78,12 +85,13 @@ class Volunteer:
         wallet, whose password is saved in the same way.
 
         Args:
-            link: What `Client.invite` returned. Default: the client's network.
+            link: A host's invitation, or what `Client.invite` returned. Default: the client's network.
             train: If false, stake nothing, end the daemon's training, and only run the node. It serves content, relays
                 for peers and, given a wallet and a network, performs the `duties`.
-            rpc: Your own RPC URL, to use instead of the link's.
+            rpc: Your own RPC URL, which a network on a public chain needs.
+            name: What a host calls you. Default: your user name on this computer.
             stake: The total to reach, for all jobs. By default, a wallet with less than the usual stake, which is 100
-                tokens on most networks, stakes what it has, up to ten times that.
+                tokens on most networks, stakes what it has, up to ten times that. On a hosted network, it stakes half.
             min_pay: Skip jobs that pay less per hour. Default: as before, or else 0.1 tokens.
 
         Returns:
@@ -93,11 +101,13 @@ class Volunteer:
 
         require_type("train", train, bool)
         if not train:
-            if link or rpc or stake != "" or min_pay != "":
-                raise InvalidOptionError("link, rpc, stake and min_pay need train=True", remedy="leave them out")
+            if link or rpc or name or stake != "" or min_pay != "":
+                raise InvalidOptionError("link, rpc, name, stake and min_pay need train=True", remedy="leave them out")
             return onboarding.start_serving(self._session)
         at_login = self._login_entry().exists()
-        return onboarding.start_training(self._session, link, rpc=rpc, stake=stake, min_pay=min_pay, at_login=at_login)
+        return onboarding.start_training(
+            self._session, link, rpc=rpc, name=name, stake=stake, min_pay=min_pay, at_login=at_login
+        )
 
     def stop(self) -> bool:
         """Stop the daemon, its start at login and all work that shares its node, and return whether any was running.

@@ -28,14 +28,19 @@ USUAL_STAKES = 10
 FUNDS_POLL_SECONDS = 3.0
 
 
-def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_pay: Amount, at_login: bool) -> int:
+def start_training(
+    session: Session, link: str, *, rpc: str, name: str, stake: Amount, min_pay: Amount, at_login: bool
+) -> int:
     """Set the volunteer up, and return the ID of its process. See `Volunteer.start`."""
     home = session.config.home
     LimitSource(home).read()  # an invalid limit is reported here, and not in a log
     if shortfall := confinement.shortfall():
         session.note(f"warning: {shortfall}")
+    former_rpc = session.config.rpc
     if link:
-        networks.adopt(session, link, rpc, replace=False)
+        networks.adopt(session, link, rpc, replace=False, name=name)
+    elif name:
+        raise InvalidOptionError("--name needs a link", remedy="remove it")
     elif rpc:
         raise InvalidOptionError("--rpc needs a link", remedy="run: hydra-node config set rpc URL")
     least_pay = _least_pay(session, min_pay)
@@ -51,7 +56,7 @@ def start_training(session: Session, link: str, *, rpc: str, stake: Amount, min_
 
     earlier = Enrollment.load(home)
     enrollment = Enrollment.of(session, trains=True, min_pay_wei=least_pay)
-    if pid is None or enrollment != earlier:
+    if pid is None or enrollment != earlier or session.config.rpc != former_rpc:
         password = verified_password(session)
         if at_login and not lasting_password_file(session.config):
             _save_for_login(session, password)
@@ -144,7 +149,7 @@ def _stake(session: Session, wanted: Amount) -> int:
     if account.active >= needed:
         return account.active
 
-    total = min(USUAL_STAKES * usual, _holdings(session)) if wanted == "" else needed
+    total = _default_stake(session, usual) if wanted == "" else needed
     session.confirm(
         f"Stake {client.currency.format(total - account.active, 'exact')} from {session.address}?"
         " A machine that computes wrong results loses stake; one that pauses or is switched off does not."
@@ -154,6 +159,13 @@ def _stake(session: Session, wanted: Amount) -> int:
     added = stake_up_to(signer, total - account.allocated)
     session.report(TokensMoved(f"staked {client.currency.format(added)}", Topic.STAKED, added))
     return total
+
+
+def _default_stake(session: Session, usual: int) -> int:
+    """Return the wei to stake. Credits are only for this, and for jobs, so half of them can back even a costly job."""
+    holdings = _holdings(session)
+    for_a_few_jobs = min(USUAL_STAKES * usual, holdings)
+    return for_a_few_jobs if session.host_key is None else max(for_a_few_jobs, holdings // 2)
 
 
 def _has_outside_token(session: Session) -> bool:
@@ -170,8 +182,6 @@ def _holdings(session: Session) -> int:
 
 def _wait_for_funds(session: Session, stake: int) -> None:
     """Return once the wallet has `stake` wei and some gas. Whenever what it lacks changes, say how to get that."""
-    if _shortage(session, stake):
-        networks.ask_faucet(session.reader, session.address)
     reported = None
     while shortage := _shortage(session, stake):
         if shortage != reported:

@@ -1,6 +1,6 @@
 """A development network on one machine: a chain with the contracts, a bootstrap peer, a validator and trainers.
 
-Start reading at `network.Devnet`. `chains` launches the chain, `deployer` gives it contracts and funds, `services` and
-`workers` run the daemons beside it, and `proxy` shares it with a LAN. This package may import `chain`, `p2p` and
-`ipfs`, but runs the roles only as programs.
+Start reading at `network.Devnet`. `chains` launches the chain, `deployer` gives it contracts and funds, and `services`
+and `workers` run the daemons beside it. This package may import `chain`, `p2p` and `ipfs`, but runs
+the roles only as programs.
 """

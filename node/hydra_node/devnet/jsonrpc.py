@@ -1,4 +1,4 @@
-"""A JSON-RPC 2.0 server without batches, for the embedded chain and for the proxy of a shared devnet.
+"""A JSON-RPC 2.0 server without batches, for the embedded chain of a devnet or of a hosted network.
 
 A method is a function whose annotations, such as `Address`, validate and decode its positional parameters. An
 annotation carries its decoder, a function that raises ValueError, or is a class with a `decode` method.
@@ -125,21 +125,26 @@ class _Request(msgspec.Struct):
 def application(methods: Mapping[str, Callable[..., Any]]) -> web.Application:
     """Return a server for these methods. Coroutines run on the event loop, and plain functions in threads."""
     app = web.Application(client_max_size=MAX_BODY_BYTES, middlewares=[_loopback_origins_only])
-    app.router.add_post("/", partial(_respond, methods))
+    app.router.add_post("/", partial(_respond_over_http, methods))
     return app
 
 
-async def _respond(methods: Mapping[str, Callable[..., Any]], http: web.Request) -> web.Response:
+async def _respond_over_http(methods: Mapping[str, Callable[..., Any]], http: web.Request) -> web.Response:
+    return web.Response(body=await respond(methods, await http.read()), content_type="application/json")
+
+
+async def respond(methods: Mapping[str, Callable[..., Any]], body: bytes) -> bytes:
+    """Return the response to an encoded request."""
     response: dict[str, Any] = {"jsonrpc": "2.0", "id": None}
     try:
-        request = _parse(await http.read())
+        request = _parse(body)
         response["id"] = request.id
         if request.method not in methods:
             raise RefusalError(f"the method {request.method[:80]} does not exist/is not available", METHOD_NOT_FOUND)
         response["result"] = await _call(methods[request.method], request.params or [])
     except RefusalError as error:
         response["error"] = {"code": error.code, "message": str(error), "data": error.data}
-    return web.Response(body=msgspec.json.encode(response), content_type="application/json")
+    return msgspec.json.encode(response)
 
 
 def _parse(body: bytes) -> _Request:
@@ -181,7 +186,7 @@ async def _call(method: Callable[..., Any], params: list[Any]) -> Any:
         if inspect.iscoroutinefunction(method):
             return await method(*arguments)
         return await asyncio.to_thread(method, *arguments)
-    except (RefusalError, web.HTTPException):
+    except RefusalError:
         raise
     except Exception as error:
         log.exception("a request failed")

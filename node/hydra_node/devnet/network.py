@@ -38,7 +38,6 @@ class DevnetStatus:
         rpc: The chain's URL on this machine.
         pid: The chain's process ID.
         peer: The multiaddr of the bootstrap peer, or None if it has crashed.
-        shared: The URL at which other machines reach the chain, or None if they cannot.
         workers: The process IDs of the running validator and trainers, by name.
         deployment: The file with the contracts' addresses.
         contracts: Those addresses by name, or None while the contracts are being deployed.
@@ -50,7 +49,6 @@ class DevnetStatus:
     rpc: str
     pid: int
     peer: str | None
-    shared: str | None
     workers: dict[str, int]
     deployment: Path
     contracts: dict[str, str] | None
@@ -65,12 +63,10 @@ class _Settings(msgspec.Struct, frozen=True):
 
     def require_extras(self) -> None:
         """Raise HydraError if a process lacks an extra. The process itself would report that only in its log."""
-        for_chain = [extras.Extra.DEVNET] if self.chain == "embedded" else []
-        if self.trainers is None or extras.installed(extras.Extra.VALIDATOR):
-            extras.require(*for_chain)
+        if self.trainers is None:
             return
         try:
-            extras.require(extras.Extra.VALIDATOR, *for_chain)
+            extras.require(extras.Extra.VALIDATOR)
         except HydraError as error:
             remedy = f"{error.remedy}; or pass --bare, for a chain without a validator or trainers"
             raise HydraError(error.what, remedy=remedy) from None
@@ -106,7 +102,6 @@ class Devnet:
         bare: bool = False,
         block_time: int | None = None,
         port: int | None = None,
-        share: str = "",
         listen: str = "",
         user: str = "",
     ) -> DevnetStatus:
@@ -120,7 +115,6 @@ class Devnet:
             bare: Run no validator and no trainers, until a later call gives `trainers`.
             block_time: Seconds between blocks; 1 for a new devnet. With 0, only a transaction makes a block.
             port: The chain's port. By default 8545 if it is free; 0 picks any free one.
-            share: IP or IP:PORT at which other machines may join, until `down`.
             listen: HOST:PORT of the bootstrap peer. By default, a free port on loopback.
             user: An address to top up to 20,000 HYDRA, with ether for gas.
 
@@ -128,18 +122,15 @@ class Devnet:
             HydraError: An argument is invalid or contradicts the existing chain, another command is starting or
                 stopping this devnet, an extra is missing, or a process failed to start. `down` stops those that did.
         """
-        public = _public_address(share) if share else ""
         with self._locked():
             url = self._url()
             settings = self._choose_settings(chain, block_time, trainers, bare=bare, is_running=url is not None)
             if url and port and not url.endswith(f":{port}"):
                 raise HydraError(f"the devnet is already running at {url}", remedy=_STOP_FIRST)
-            if public and settings.block_time == 0:
-                # Each block is at least a second later than its parent, so anybody could advance time by transacting.
-                raise HydraError("a devnet with --block-time 0 cannot be shared", remedy="restart it with another")
             settings.require_extras()
             url = self._chain_up(settings, port)
-            peer = self._peer_up(public, listen or "127.0.0.1:0")
+            bootstrap = services.peer(self.folder)
+            peer = bootstrap.address() or bootstrap.up(listen or "127.0.0.1:0")
             network_file.write(self.folder, url, (peer,))
             if user:
                 from hydra_node.devnet.deployer import Deployer
@@ -165,7 +156,6 @@ class Devnet:
         with self._locked():
             stopped = [
                 workers.down(self.folder),  # first, since they need the chain in order to leave their jobs
-                services.proxy(self.folder).down(),
                 services.peer(self.folder).down(),
                 supervisor.stop(self.folder / _CHAIN_RECORD),
             ]
@@ -188,7 +178,6 @@ class Devnet:
             rpc=record.details,
             pid=record.process.pid,
             peer=services.peer(self.folder).address(),
-            shared=services.proxy(self.folder).address(),
             workers=workers.running(self.folder),
             deployment=deployment,
             contracts=Deployment.load(deployment).addresses if deployment.exists() else None,
@@ -267,7 +256,6 @@ class Devnet:
         with contextlib.ExitStack() as on_failure:
             if url is None:
                 # These are left over from a chain that crashed, whose port another may take.
-                services.proxy(self.folder).down()
                 workers.down(self.folder)
                 data = self.folder / "data"
                 spec = chains.ChainSpec(settings.chain, settings.block_time, data=data, mnemonic=mnemonic(self.folder))
@@ -282,16 +270,6 @@ class Devnet:
                 deployer.deploy()
             on_failure.pop_all()
         return url
-
-    def _peer_up(self, public: str, listen: str) -> str:
-        """Start the bootstrap peer and, at the HOST:PORT `public` if given, the proxy. Return the peer's multiaddr."""
-        peer = services.peer(self.folder)
-        if not public:
-            return peer.address() or peer.up(listen)
-        services.proxy(self.folder).up(public)
-        public_host = public.rpartition(":")[0]
-        peer_port = listen.rpartition(":")[2]
-        return peer.up(f"{public_host}:{peer_port}")
 
     @contextlib.contextmanager
     def _locked(self) -> Iterator[None]:
@@ -310,14 +288,3 @@ def _launch(spec: chains.ChainSpec, port: int | None, log: Path) -> chains.Local
         with contextlib.suppress(chains.PortTakenError):  # nobody asked for this port, so any other will do
             return chains.launch(replace(spec, port=DEFAULT_PORT), log)
     return chains.launch(replace(spec, port=port or 0), log)
-
-
-def _public_address(share: str) -> str:
-    """Turn IP or IP:PORT into HOST:PORT. Raises HydraError."""
-    from hydra_node.p2p.address import is_unicast_ip
-    from hydra_node.p2p.host import parse_listen
-
-    host, port = (share, 0) if is_unicast_ip(share) or ":" not in share else parse_listen(share)
-    if not is_unicast_ip(host):
-        raise HydraError(f"cannot share at {share!r}", expected="the IP address at which others reach you")
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

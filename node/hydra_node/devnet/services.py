@@ -1,4 +1,4 @@
-"""The daemons that run alongside a devnet's chain: its bootstrap peer and, if it is shared, its proxy."""
+"""The daemon that runs alongside a devnet's chain as its bootstrap peer."""
 
 import os
 import re
@@ -63,7 +63,7 @@ class DevnetService:
         child = supervisor.start(f"the devnet's {self.name}", command, self._file("log"), environment=environment)
         address = str(child.wait_for_event("serving", START_SECONDS)["address"])
         supervisor.PidFile(child.identity, _Serving(address, wanted)).save(self._file("json"))
-        filesystem.write_private(self._file("port"), re.findall(r"(?:/tcp/|:)(\d+)", address)[-1].encode())
+        filesystem.write_private(self._file("port"), re.findall(r"/tcp/(\d+)", address)[-1].encode())
         return address
 
 
@@ -79,8 +79,3 @@ def peer(directory: Path) -> DevnetService:
     """Return the bootstrap peer of the devnet in `directory`. Its address is a multiaddr."""
     start = ("hydra_node", "volunteer", "start", "--no-train", "--foreground")
     return DevnetService(directory, "peer", (*start, "--data-dir", str(directory / "peer"), "--json"))
-
-
-def proxy(directory: Path) -> DevnetService:
-    """Return the proxy of the devnet in `directory`. Its address is a URL."""
-    return DevnetService(directory, "proxy", ("hydra_node.devnet.proxy", str(directory)))

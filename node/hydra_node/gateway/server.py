@@ -1,9 +1,9 @@
 """The gateway's public page and its address. Its visitors are anonymous, so it has no sessions."""
 
 import logging
-import socket
 import ssl
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -12,6 +12,7 @@ from aiohttp.typedefs import Handler
 
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
+from hydra_node.p2p.address import default_route_host
 from hydra_node.web.server import WebServer
 
 STATIC = Path(__file__).parent / "static"
@@ -27,16 +28,46 @@ HEADERS = {
     "Cross-Origin-Embedder-Policy": "require-corp",
 }
 
+PASS = "pass"  # noqa: S105  the name of a query parameter and of a cookie
+_PASS_SECONDS = 365 * 86_400
+Admits = Callable[[str], bool]
+"""Returns whether a visitor's pass is valid."""
+
 _log = logging.getLogger(__name__)
 
 
 class Gateway(WebServer):
-    """The page that phones open, with the `routes` of a `DataApi` and a `ComputeService`."""
+    """The page that phones open, with the `routes` of a `DataApi` and a `ComputeService`.
+
+    With `admits`, it serves only visitors who have opened a link with a valid `?pass=`.
+    """
 
     def __init__(
-        self, routes: Iterable[web.AbstractRouteDef] = (), *, public_url: str = "", behind_proxy: bool = False
+        self,
+        routes: Iterable[web.AbstractRouteDef] = (),
+        *,
+        public_url: str = "",
+        behind_proxy: bool = False,
+        admits: Admits | None = None,
     ) -> None:
-        super().__init__(STATIC, HEADERS, routes, _hide_endpoint, public_url=public_url, behind_proxy=behind_proxy)
+        middlewares = [_hide_endpoint]
+        if admits is not None:
+            middlewares.append(web.middleware(partial(_require_pass, admits, public_url.startswith("https:"))))
+        super().__init__(STATIC, HEADERS, routes, *middlewares, public_url=public_url, behind_proxy=behind_proxy)
+
+
+async def _require_pass(admits: Admits, is_https: bool, request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Check the pass in a link, and save it in a cookie, with which the page's own requests are then admitted."""
+    if request.path.startswith("/static/"):  # only Hydra's code, some of which browsers fetch without cookies
+        return await handler(request)
+    in_link = request.query.get(PASS, "")
+    if request.path == "/" and admits(in_link):
+        response = await handler(request)
+        response.set_cookie(PASS, in_link, max_age=_PASS_SECONDS, secure=is_https, httponly=True, samesite="Lax")
+        return response
+    if not admits(request.cookies.get(PASS, "")):
+        raise web.HTTPForbidden(text="This network is private. Ask its host for a link, or for a new one.")
+    return await handler(request)
 
 
 @web.middleware
@@ -66,9 +97,7 @@ def load_certificate(certificate: Path | None, key: Path | None) -> ssl.SSLConte
 def link(host: str, port: int, *, secure: bool) -> str:
     """Return the URL of a listen address. For a wildcard, this has the address of the default route."""
     if ip_address(host).is_unspecified:
-        with socket.socket(type=socket.SOCK_DGRAM) as probe:
-            # Connecting a UDP socket selects a route and sends nothing.
-            host = "127.0.0.1" if probe.connect_ex(("192.0.2.1", 9)) else probe.getsockname()[0]
+        host = default_route_host()
     scheme = "https" if secure else "http"
     name = f"[{host}]" if ":" in host else host
     return f"{scheme}://{name}:{port}/"

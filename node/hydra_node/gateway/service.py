@@ -25,7 +25,7 @@ from hydra_node.gateway.data.routes import DataApi
 from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
-from hydra_node.gateway.server import Gateway, is_loopback, link, load_certificate
+from hydra_node.gateway.server import Admits, Gateway, is_loopback, link, load_certificate
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
@@ -91,10 +91,11 @@ class GatewayOptions(Options):
 
 
 @api_function
-def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
+def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None = None) -> Operation[None]:
     """Start a gateway in the background, through which browsers give data and compute until it is canceled.
 
     The client's wallet pays the visitors' fees, bonds and gas. The event `GatewayStarted` has the page's URL.
+    With `admits`, the page is private: visitors need a link with a `?pass=` for which that function returns True.
     """
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
@@ -140,7 +141,7 @@ def run_gateway(client: Client, options: GatewayOptions) -> Operation[None]:
             await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
             routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
-            server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy)
+            server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy, admits=admits)
             async with server.running(address, port, tls) as chosen:
                 url = options.public_url or link(address, chosen, secure=tls is not None)
                 with ledger.transaction() as db:

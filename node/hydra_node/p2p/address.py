@@ -196,6 +196,13 @@ def local_hosts(bound: str) -> list[str]:
     return [str(host) for host in usable]
 
 
+def default_route_host() -> str:
+    """Return this machine's IPv4 address in its own network, or the loopback address if it has no network."""
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        # Connecting a UDP socket selects a route and sends nothing.
+        return "127.0.0.1" if probe.connect_ex(("192.0.2.1", 9)) else str(probe.getsockname()[0])
+
+
 @lru_cache(maxsize=16)
 def is_dualstack(bound: str) -> bool:
     """Return whether a socket bound to `bound` serves both address families."""

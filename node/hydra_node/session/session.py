@@ -28,6 +28,7 @@ from hydra_node.session.registry import ProcessRecord
 from hydra_node.system import filesystem
 
 if TYPE_CHECKING:
+    from hydra_node.p2p.admission import Membership
     from hydra_node.p2p.host import Host
 
 log = logging.getLogger(__name__)
@@ -241,7 +242,13 @@ class Session:
         return url
 
     def bootstrap(self) -> list[str]:
-        """Return the configured bootstrap peers, or else the devnet's."""
+        """Return a hosted network's host, or the configured bootstrap peers, or else the devnet's."""
+        if access := hosted.access_in(self.config.rpc):
+            from hydra_node.p2p.address import PeerAddress
+            from hydra_node.p2p.identity import peer_id_of
+
+            host = peer_id_of(access.host_key)
+            return [str(PeerAddress(*hosted.split_address(each), host)) for each in access.addresses]
         devnet = network_file.read(self.devnet_folder)
         return list(self.config.bootstrap or (devnet.bootstrap if devnet else ()))
 
@@ -254,6 +261,16 @@ class Session:
         if self.only_to_withdraw or not self.has_network or not Deployment.load(self.deployment_file).is_older:
             return self
         return replace(self, only_to_withdraw=True)
+
+    def membership(self) -> "Membership | None":
+        """Return what admits this machine's peers to a hosted network, or None on any other."""
+        from hydra_node.p2p.admission import Membership
+        from hydra_node.p2p.identity import Identity, peer_id_of
+
+        access = hosted.access_in(self.config.rpc)
+        if access is None:
+            return None
+        return Membership(peer_id_of(access.host_key), Identity.from_seed(access.secret))
 
     def reconfigure(self, config: Config) -> None:
         """Use another network from now on, and forget the connections to the former."""

@@ -1,9 +1,10 @@
-"""Run a command whenever the user logs in. This needs no administrator, and the system's settings list the entry."""
+"""Run a command at login or at boot. This needs no administrator, and the system's settings list the entry."""
 
 import contextlib
 import os
 import plistlib
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -38,6 +39,27 @@ def login_entry(name: str) -> LoginEntry:
     return _File(platformdirs.user_config_path() / "autostart" / f"{name}.desktop", desktop_entry)
 
 
+def boot_entry(name: str) -> LoginEntry:
+    """Return the entry that starts a command earliest: at boot where systemd runs, and otherwise at login."""
+    if has_systemd():
+        return _UserService(platformdirs.user_config_path() / "systemd" / "user" / f"{name}.service", systemd_unit)
+    return login_entry(name)
+
+
+def has_systemd() -> bool:
+    """Return whether systemd has booted this machine; see sd_booted(3)."""
+    return Path("/run/systemd/system").is_dir()
+
+
+def run_without_login() -> bool:
+    """Ask systemd to run this user's services from boot to shutdown, and return whether it has agreed."""
+    program = shutil.which("loginctl")
+    if program is None:
+        return False
+    command = [program, "--no-ask-password", "enable-linger"]
+    return subprocess.run(command, capture_output=True, check=False).returncode == 0  # noqa: S603  a fixed command
+
+
 def has_desktop() -> bool:
     """Return whether this process runs in a graphical session."""
     return sys.platform in {"darwin", "win32"} or bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
@@ -57,6 +79,14 @@ def desktop_entry(name: str, command: Sequence[str]) -> bytes:
     return f"[Desktop Entry]\nType=Application\nName={name}\nExec={value}\nTerminal=false\n".encode()
 
 
+def systemd_unit(name: str, command: Sequence[str]) -> bytes:
+    """Return a user's service, which starts again after a crash; see "Command lines" in systemd.service(5)."""
+    escapes = str.maketrans({"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"})
+    line = " ".join(f'"{word.translate(escapes)}"' for word in command)
+    service = f"[Service]\nExecStart={line}\nRestart=on-failure\nRestartSec=10\n"
+    return f"[Unit]\nDescription={name}\n\n{service}\n[Install]\nWantedBy=default.target\n".encode()
+
+
 @dataclass(frozen=True)
 class _File:
     path: Path
@@ -74,6 +104,25 @@ class _File:
 
     def __str__(self) -> str:
         return str(self.path)
+
+
+@dataclass(frozen=True)
+class _UserService(_File):
+    """A unit with the link that `systemctl --user enable` would make. That command needs a running session."""
+
+    def install(self, command: Sequence[str]) -> None:
+        super().install(command)
+        self._link.parent.mkdir(exist_ok=True)
+        remove(self._link)
+        self._link.symlink_to(self.path)
+
+    def remove(self) -> None:
+        remove(self._link)
+        super().remove()
+
+    @property
+    def _link(self) -> Path:
+        return self.path.parent / "default.target.wants" / self.path.name
 
 
 if sys.platform == "win32":

@@ -1,7 +1,7 @@
 """The optional parts of an installation, and the error that says how to add one.
 
-The base installation trains, contributes data, holds a wallet and runs a node. Other roles need the large libraries of
-an extra in pyproject.toml. An entry point runs inside `explained`, which covers every import below it. Work that would
+The base installation trains, contributes data, holds a wallet, runs a node and hosts a network. Other roles need an
+extra in pyproject.toml. An entry point runs inside `explained`, which covers every import below it. Work that would
 reach such an import only after it has paid, or only in a child process, calls `require` first.
 """
 
@@ -18,7 +18,6 @@ class Extra(StrEnum):
 
     SPONSOR = auto()
     VALIDATOR = auto()
-    DEVNET = auto()
     GPU = auto()
 
 
@@ -26,7 +25,6 @@ _MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
     Extra.SPONSOR: (*_MODELS, "datasets", "onnx", "peft", "scipy", "sentencepiece", "sklearn", "threadpoolctl"),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),
-    Extra.DEVNET: ("eth",),
     Extra.GPU: ("pyopencl",),
 }
 """The top-level modules that each extra adds."""

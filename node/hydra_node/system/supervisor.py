@@ -108,6 +108,11 @@ class PidFile(msgspec.Struct, Generic[T], frozen=True):
         filesystem.write_private(path, msgspec.json.encode(self))
 
 
+def own_identity() -> ProcessIdentity:
+    """Return this process's identity, for a process that the system starts and which so must record itself."""
+    return ProcessIdentity(os.getpid(), _started_at(os.getpid()) or "")
+
+
 def find(path: Path, details: type[T]) -> PidFile[T] | None:
     """Return the record in `path` if its process is still running. Raises HydraError if the file is unreadable."""
     try:

@@ -41,13 +41,13 @@ def test_daemons_run_nothing_from_the_folder_and_do_not_inherit_the_password(dow
         assert done.returncode == 0, done.stderr
 
     try:
-        hydra("devnet", "up", "--bare", "--port", "0", "--share", "127.0.0.1")
+        hydra("devnet", "up", "--bare", "--port", "0")
         hydra("wallet", "new", "me")
         hydra("volunteer", "start", "--no-train")
         assert [record.unlocked for record in processes(home / "nodes" / "me").values()] == [True]
         running = psutil.process_iter(["cwd", "environ"])
         daemons = [process.info for process in running if process.info["cwd"] == str(downloaded)]
-        assert len(daemons) == 4  # the chain, its gateway, its bootstrap peer and the node
+        assert len(daemons) == 3  # the chain, its bootstrap peer and the node
         assert PASSWORD not in json.dumps(daemons)
     finally:
         hydra("volunteer", "stop")

@@ -13,8 +13,8 @@ import numpy as np
 import pytest
 
 from harness.networks import NamespacesUnavailableError, Switch
-from tests.support.chain.committee import begin_training, form_committee
-from tests.support.commands import client_of, run_in, started, stored_digits, until
+from tests.support.commands import run_in, save, started, stored_digits, until
+from tests.support.hosting import hosted
 from tests.support.paths import ROOT
 
 pytestmark = pytest.mark.slow
@@ -67,30 +67,15 @@ def test_second_machine_trains_after_two_commands(
     network: Switch, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, system: str
 ) -> None:
     first, second = tmp_path / "first", tmp_path / "second"
-    # Nobody certifies here, and a trainer works only two steps of so short a job ahead of that.
-    job = ("job", "create", "--reward", "20 HYDRA", "--steps", "2", "--min-trainers", "1")
-    with network.joined(0):
-        try:
-            up = run_in(first, "devnet", "up", "--bare", "--share", network.address(0))
-            assert up.returncode == 0, up.stderr
-            for name in ("me", "vera"):
-                assert run_in(first, "wallet", "new", name).returncode == 0
-                assert run_in(first, "devnet", "fund", name).returncode == 0
-            link = run_in(first, "invite").stdout.strip()
-            with started(
-                first, *job, "--model=cnn", "--data", stored_digits(first / "nodes" / "me", scale=16)
-            ) as sponsor:
-                member, number = client_of(first, "vera"), until(sponsor.stdout, "job_created")[-1]["job"]
-                form_committee(member, number)
+    with network.joined(0), hosted(first, network.address(0)) as host:
+        link = host.network.invite(uses=1).link
+        job = ("job", "create", "--reward", "20 HYDRA", "--steps", "2", "--min-trainers", "1", "--model=cnn")
+        with started(first, *job, "--data", save(tmp_path / "digits.npz", 0, 200)) as sponsor:
+            until(sponsor.stdout, "job_created")
+            with monkeypatch.context() as patch, network.joined(1):
                 if system == "without_linux":
-                    monkeypatch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)
-                with network.joined(1):
-                    joined = run_in(second, "join", link, "--yes")
-                    assert joined.returncode == 0, joined.stderr
-                    with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
-                        until(trainer.stdout, "joined")
-                        begin_training(member, number)
-                        until(trainer.stdout, "trained")
-        finally:
-            monkeypatch.undo()
-            run_in(first, "devnet", "down")
+                    patch.setenv("PYTHONPATH", str(ROOT / "tests/support" / system), prepend=os.pathsep)
+                joined = run_in(second, "join", link, "--yes")
+                assert joined.returncode == 0, joined.stderr
+                with started(second, "stake-and-train", "--stake", "100 HYDRA") as trainer:
+                    until(trainer.stdout, "trained")

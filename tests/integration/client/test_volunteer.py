@@ -1,4 +1,4 @@
-"""A volunteer's whole path on a devnet, with the system's real keyring and login entry."""
+"""A volunteer's whole path on a hosted network, with the system's real keyring and login entry."""
 
 import contextlib
 import json
@@ -21,17 +21,24 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, processes
 from hydra_node.system import priority, supervisor
 from tests.support.commands import PASSWORD, run_in, save
+from tests.support.hosting import Hosted, hosted
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 HYDRA = 10**18
 
 
 @pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosted]:
+    with hosted(tmp_path_factory.mktemp("host")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
 def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Client]:
-    """The owner of a shared devnet with a validator."""
+    """The owner of a devnet with a validator."""
     client = Client(Config(home=tmp_path_factory.mktemp("operator")), password=PASSWORD)
     try:
-        client.devnet.up(port=0, trainers=0, share="127.0.0.1", user=client.create_wallet())
+        client.devnet.up(port=0, trainers=0, user=client.create_wallet())
         yield client
     finally:
         client.volunteer.stop()
@@ -86,9 +93,9 @@ def reaches(client: Client, state: str, detail: str = "") -> Activity:
 
 
 def test_from_a_link_to_pay_through_a_pause_and_a_restart(
-    operator: Client, home: Path, log_in: Callable[[], object], tmp_path: Path
+    host: Hosted, home: Path, log_in: Callable[[], object], tmp_path: Path
 ) -> None:
-    start = ("start", operator.invite(), "--yes", "--at-login")
+    start = ("start", host.network.invite(credits=1000).link, "--yes", "--at-login")
     run_in(home, "config", "set", "cpu_limit", "0.02")  # so that the job outlasts the pause
     command(home, *start, password=PASSWORD)
     client = Client(Config.load(home=home))
@@ -99,7 +106,7 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
 
     job = ("--model=cnn", "--data", save(tmp_path / "digits.npz", 0, 400), "--steps=60", "--batch=64")
     terms = ("--min-trainers=1", "--reward=50", "--rate=0.001", "--no-wait", "--yes")
-    created = run_in(operator.config.home, "job", "create", *job, *terms, timeout=400)
+    created = run_in(host.home, "job", "create", *job, *terms, timeout=400)
     assert created.returncode == 0, created.stderr
     reaches(client, "training")
     command(home, "pause")
@@ -128,14 +135,10 @@ def test_from_a_link_to_pay_through_a_pause_and_a_restart(
     assert not [file for file in tmp_path.rglob("*") if file.is_file() and PASSWORD.encode() in file.read_bytes()]
 
 
-def test_the_start_at_login_passes_to_another_wallet(
-    operator: Client, home: Path, log_in: Callable[[], object]
-) -> None:
-    for wallet in ("me", "other"):  # the faucet's three accounts a day would not last for all tests
-        config = Config(home=home, wallet=wallet, rpc=operator.devnet.status().shared)
-        operator.devnet.fund(Client(config, password=PASSWORD).create_wallet(), 500)
-    command(home, "start", operator.invite(), "--yes", "--at-login", password=PASSWORD)
-    command(home, "start", "--wallet", "other", "--yes", password=PASSWORD)
+def test_the_start_at_login_passes_to_another_wallet(host: Hosted, home: Path, log_in: Callable[[], object]) -> None:
+    link = host.network.invite(credits=1000).link
+    command(home, "start", link, "--yes", "--at-login", password=PASSWORD)
+    command(home, "start", link, "--wallet", "other", "--yes", password=PASSWORD)
     client = Client(Config.load(home=home, wallet="other"))
     psutil.Process(reaches(client, "waiting").pid).kill()
     reaches(client, "stopped", "killed")
@@ -146,18 +149,18 @@ def test_the_start_at_login_passes_to_another_wallet(
     assert "other has 0 HYDRA" in diagnosis.check_balance(session.reader, "other", session.address)
 
 
-def test_from_python_without_funds_or_a_keyring(operator: Client, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_from_python_without_funds_or_a_keyring(host: Hosted, home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HYDRA_PRIORITY")
     shortages = []
 
     def send_funds(event: events.Event) -> None:
         if isinstance(event, events.AwaitingFunds):
             shortages.append(event.missing_wei // HYDRA)
-            operator.devnet.fund(event.address, 300)
+            host.network.grant(event.address, 300)
 
     hesitant = Client(Config(home=home), password=PASSWORD, on_event=send_funds, confirm=lambda it: "Stake" not in it)
     with pytest.raises(HydraError, match="not confirmed: Stake 1500"):
-        hesitant.volunteer.start(operator.invite(), stake=1500)
+        hesitant.volunteer.start(host.network.invite(credits=1000).link, stake=1500)
     assert shortages == [500, 200] and hesitant.balance().stake_wei["trainer"] == 0
 
     client = Client(Config.load(home=home), password=PASSWORD)

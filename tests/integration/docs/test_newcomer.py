@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import re
 import shlex
@@ -15,10 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.bindings.structs import Certificate
-from hydra_node.chain.contracts.client import ChainClient
-from tests.support.chain.committee import begin_training, form_committee, make_move
-from tests.support.commands import PASSWORD, TITLE, Command, run_in, save, started, until
+from tests.support.commands import PASSWORD, TITLE, run_in, save, started, until
+from tests.support.hosting import Hosted, hosted
 from tests.support.paths import ROOT
 
 DOCS = ROOT / "docs"
@@ -69,15 +66,31 @@ def assert_prints(lines: Iterator[str], *wanted: str) -> None:
             raise AssertionError(f"{words!r} not found in output: {''.join(seen)}")
 
 
+@pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosted]:
+    with hosted(tmp_path_factory.mktemp("host")) as running:
+        yield running
+
+
 @pytest.fixture
-def newcomer(hydra: Command, tmp_path: Path) -> tuple[Path, int]:
-    """Join the network as documented. Return the new HYDRA_HOME and the number of commands used."""
-    assert hydra("devnet", "up", "--share", "127.0.0.1").returncode == 0
+def campaign(host: Hosted, tmp_path: Path) -> str:
+    """An open campaign with a long commit phase."""
+    reference = ("--reference", save(tmp_path / "reference.npz", 0, 100), "--scale", "16", "--title", TITLE)
+    terms = ("--reward", "100 HYDRA", "--commit-seconds", "900", "--no-wait", "--yes")
+    created = run_in(host.home, "campaign", "create", *reference, *terms, timeout=400)
+    assert created.returncode == 0, created.stderr
+    return str(host.owner.campaigns()[-1].number)
+
+
+@pytest.fixture
+def newcomer(host: Hosted, tmp_path: Path) -> Iterator[tuple[Path, int]]:
+    """Join the network as documented. Yield the new HYDRA_HOME and the number of commands used."""
     commands = documented_commands("tutorials/quickstart.md", "Join an existing network")
     assert commands == [["join", "hydra://join/LINK"]]
-    done = run_in(tmp_path, "join", hydra("invite").stdout.strip(), "--yes")
-    assert "has 1000 HYDRA" in done.stdout, done.stderr
-    return tmp_path, len(commands)
+    done = run_in(tmp_path, "join", host.network.invite(uses=1).link, "--yes")
+    assert "has 20000 HYDRA" in done.stdout, done.stderr
+    yield tmp_path, len(commands)
+    run_in(tmp_path, "volunteer", "stop")
 
 
 def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
@@ -98,19 +111,12 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     assert count + 3 <= MAX_SUBMIT_COMMANDS
 
 
-def test_first_training_job(home: Path, committee_member: ChainClient, newcomer: tuple[Path, int]) -> None:
+def test_first_training_job(host: Hosted, newcomer: tuple[Path, int]) -> None:
     folder, count = newcomer
     (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
-    made = run_in(home, "dataset", "create", save(folder / "own.npz", 0, 200), "--scale", "16", "--json", password=None)
-    job = ("job", "create", "--model=cnn", "--data", json.loads(made.stdout)["cid"], "--reward", "20 HYDRA")
-    # Nobody certifies here, and a trainer works only two steps of so short a job ahead of that.
-    with started(home, *job, "--steps", "2", "--min-trainers", "1") as sponsor:
+    job = ("job", "create", "--model=cnn", "--data", save(folder / "own.npz", 0, 200), "--reward", "20 HYDRA")
+    with started(host.home, *job, "--steps", "2", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
-        form_committee(committee_member, number)
         with run_confirmed(folder, training) as lines:
-            assert_prints(lines, "Stake up to 500 HYDRA", "staked 500 HYDRA", f"joined job {number}")
-            begin_training(committee_member, number)
-            assert_prints(lines, "trained 2 steps")
-            # A trainer that is stopped would otherwise wait for this.
-            make_move(committee_member, number, Certificate(2, bytes(32), bytes(32), "bafy"))
+            assert_prints(lines, "Stake up to 500 HYDRA", "staked 500 HYDRA", f"joined job {number}", "trained 2 steps")
     assert count + 1 <= MAX_TRAIN_COMMANDS

@@ -10,30 +10,33 @@ from hydra_node.chain.contracts.deploy import Parameters, deploy
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.devnet.chains import ChainSpec, LocalChain, launch
+from hydra_node.devnet.chains import CHAIN_ID, ChainSpec, LocalChain, launch
 
 _snapshots: dict[str, TemporaryDirectory[str]] = {}
 
 
 @contextlib.contextmanager
-def deployed_chain(folder: Path, parameters: Parameters, *, block_time: int = 1) -> Iterator[LocalChain]:
+def deployed_chain(
+    folder: Path, parameters: Parameters, *, block_time: int = 1, chain_id: int = CHAIN_ID
+) -> Iterator[LocalChain]:
     """Run an embedded chain with the contracts described in `folder / "deployment.json"`.
 
     With `block_time` 0, blocks are mined on demand, which suits tests that wait for no on-chain deadline.
     """
-    if repr(parameters) not in _snapshots:
-        _snapshots[repr(parameters)] = _snapshot(parameters)
-    shutil.copytree(_snapshots[repr(parameters)].name, folder, dirs_exist_ok=True)
-    with launch(ChainSpec("embedded", block_time=block_time, data=folder / "chain"), folder / "chain.log") as chain:
+    key = f"{parameters} on {chain_id}"
+    if key not in _snapshots:
+        _snapshots[key] = _snapshot(parameters, chain_id)
+    shutil.copytree(_snapshots[key].name, folder, dirs_exist_ok=True)
+    with launch(ChainSpec("embedded", block_time, chain_id, data=folder / "chain"), folder / "chain.log") as chain:
         Rpc(chain.rpc_url).request("evm_mine")  # Deadlines are computed from the head, which may be minutes old.
         yield chain
 
 
-def _snapshot(parameters: Parameters) -> TemporaryDirectory[str]:
+def _snapshot(parameters: Parameters, chain_id: int) -> TemporaryDirectory[str]:
     """Deploy the contracts. The directory is removed when the process exits."""
     snapshot = TemporaryDirectory(prefix="hydra-snapshot-")
     folder = Path(snapshot.name)
-    spec = ChainSpec("embedded", block_time=0, data=folder / "chain")
+    spec = ChainSpec("embedded", block_time=0, chain_id=chain_id, data=folder / "chain")
     with launch(spec, folder / "chain.log") as chain, TemporaryDirectory() as outbox:
         rpc = Rpc(chain.rpc_url)
         sender = Sender(rpc, Wallet.from_key(chain.deployer_key()), Path(outbox))

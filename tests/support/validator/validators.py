@@ -26,7 +26,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
-from hydra_node.devnet.chains import LocalChain
+from hydra_node.devnet.chains import CHAIN_ID, LocalChain
 from hydra_node.protocol.terms import Offer
 from tests.support.chain.snapshots import deployed_chain
 from tests.support.paths import ROOT
@@ -204,10 +204,10 @@ async def eventually(
     return found
 
 
-def running_world(folder: Path, *, block_time: int = 1, **parameters: int) -> Iterator[World]:
+def running_world(folder: Path, *, block_time: int = 1, chain_id: int = CHAIN_ID, **parameters: int) -> Iterator[World]:
     """Yield a world on its own chain, and kill its validators afterward."""
     with deployed_chain(
-        folder, Parameters("devnet", **{"appeal_seconds": 0, **parameters}), block_time=block_time
+        folder, Parameters("devnet", **{"appeal_seconds": 0, **parameters}), block_time=block_time, chain_id=chain_id
     ) as chain:
         rpc = Rpc(chain.rpc_url, chain_id=chain.chain_id)
         world = World(folder, chain, rpc, Deployment.load(folder / "deployment.json"), block_time)

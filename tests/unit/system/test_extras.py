@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node import Client, Config
 from hydra_node.compute.exact import devices
 from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
@@ -56,10 +57,9 @@ def test_the_base_roles_import_without_any_extra() -> None:
     assert result.stdout.endswith('pip install ".[sponsor]"\n')
 
 
-def test_a_devnet_names_all_that_it_lacks_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_devnet_names_what_it_lacks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
-    monkeypatch.setitem(sys.modules, "eth", None)
-    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator,devnet\]".*`bare`'):
+    with pytest.raises(HydraError, match=r'sklearn.*pip install "\.\[validator\]".*`bare`'):
         Devnet(tmp_path).up()
     assert Devnet(tmp_path).status() is None
 
@@ -78,10 +78,10 @@ def test_other_failed_imports_keep_their_traceback(name: str) -> None:
         raise ModuleNotFoundError(name=name)
 
 
-def test_a_validator_stops_before_it_touches_the_chain(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_validator_stops_before_it_touches_the_chain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "sklearn", None)
     with pytest.raises(HydraError, match=r"\[validator\]"):
-        api.run(client=None, stake="400")
+        api.run(Client(Config(home=tmp_path)), stake="400")
 
 
 @pytest.mark.parametrize("device", ["auto", "opencl:0"])

@@ -26,6 +26,7 @@ from hydra_node.protocol.campaigns.keys import ItemAccess, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
+from hydra_node.system import extras
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
@@ -99,6 +100,10 @@ class CampaignJudge(Judge):
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
 
     async def assess(self) -> float:
+        try:
+            extras.require(extras.Extra.VALIDATOR)
+        except HydraError as error:
+            raise UnsuitableJobError(error.what, remedy=error.remedy) from None
         if self._find(RoundOpened):
             return await self._assess_as_juror()
         try:

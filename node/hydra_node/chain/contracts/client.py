@@ -2,6 +2,7 @@
 
 import hashlib
 import threading
+import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from functools import cached_property
@@ -31,7 +32,8 @@ from hydra_node.chain.deployment import Deployment, chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import EventLog, LogDecoder
 from hydra_node.chain.events.store import EventStore
-from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
+from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS, finality_depth
+from hydra_node.chain.rpc import clock
 from hydra_node.chain.rpc.client import RETRY_SECONDS, Rpc
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.chain.tx.sender import Sender
@@ -213,6 +215,10 @@ def _is_devnet(deployment: Deployment) -> bool:
 def open_endpoint(url: str, deployment: Deployment, state_dir: Path, patience: float | None = None) -> Rpc:
     """Connect to a chain, and give up early only on a URL that has never worked. See `connect` for details."""
     chain_id = deployment.chain_id
+    if chain_id == HOSTED_CHAIN:
+        rpc = Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)
+        clock.show_dates_later_by(time.time() - clock.chain_time(rpc))
+        return rpc
     if _is_devnet(deployment):  # a devnet that does not answer has usually been stopped
         Rpc(url, chain_id=chain_id, retry_timeout=CONNECT_TIMEOUT).check_chain(chain_id)
         return Rpc(url, chain_id=chain_id, retry_timeout=patience or RETRY_SECONDS)

@@ -8,6 +8,11 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.2
+_MIN_SHOWN_LAG_SECONDS = 30  # the latest block of an idle host can be half as old
+
+
+class _Display:
+    lag_seconds = 0
 
 
 class ChainTimeNotReachedError(HydraError):
@@ -36,6 +41,11 @@ async def wait_until(rpc: Rpc, timestamp: int, timeout: float) -> int:
     return now
 
 
+def show_dates_later_by(seconds: float) -> None:
+    """Have `format_timestamp` allow for a hosted network's clock, which is behind by all of its downtime so far."""
+    _Display.lag_seconds = round(seconds) if seconds > _MIN_SHOWN_LAG_SECONDS else 0
+
+
 def format_timestamp(timestamp: int) -> str:
     """Format a timestamp in the local time zone: "2026-12-01 10:30:00 CET"."""
-    return datetime.fromtimestamp(timestamp, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")
+    return datetime.fromtimestamp(timestamp + _Display.lag_seconds, UTC).astimezone().strftime("%Y-%m-%d %H:%M:%S %Z")

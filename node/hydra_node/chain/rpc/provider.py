@@ -38,10 +38,12 @@ from web3.providers import BaseProvider, JSONBaseProvider
 from web3.types import BlockData, BlockIdentifier, RPCEndpoint, RPCResponse
 
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc.channel import HostEndpoint
 from hydra_node.chain.rpc.errors import REVERTED, NoResponseError, RpcError, RpcUnavailableError, WrongChainError
 from hydra_node.chain.rpc.outages import Outages
 from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
-from hydra_node.chain.rpc.transport import HttpEndpoint
+from hydra_node.chain.rpc.transport import HttpEndpoint, RpcEndpoint
 
 log = logging.getLogger(__name__)
 
@@ -313,7 +315,8 @@ class FailoverProvider(JSONBaseProvider):
     def __init__(self, url: str, chain_id: int | None, retry_timeout: float, timeout: float) -> None:
         super().__init__()
         urls = dict.fromkeys(part.strip() for part in url.split(",") if part.strip()) or [url]
-        self._http = [HttpEndpoint(each) for each in urls]
+        access = hosted.access_in(url)
+        self._http: list[RpcEndpoint] = [HostEndpoint(access)] if access else [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
         self.outages = Outages(self.name, retry_timeout)
         self.freshness = Freshness()

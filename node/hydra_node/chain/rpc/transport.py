@@ -1,4 +1,4 @@
-"""One JSON-RPC request over HTTP, bounded in time and size.
+"""One JSON-RPC request over HTTP, bounded in time and size. `channel` carries those of a hosted network.
 
 The body decides what a response means, because providers send the same JSON-RPC error under many HTTP statuses.
 """
@@ -8,8 +8,8 @@ import json
 import logging
 import threading
 import time
+from abc import ABC, abstractmethod
 from contextvars import ContextVar
-from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import SplitResult, urlsplit
@@ -22,9 +22,7 @@ import urllib3
 from requests.adapters import HTTPAdapter
 from web3 import Web3
 
-from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.errors import NoResponseError, RpcError
-from hydra_node.chain.rpc.pinning import PinnedAdapter
 from hydra_node.chain.rpc.schema import parse_result
 from hydra_node.errors import HydraError
 
@@ -41,26 +39,11 @@ for _name in ("urllib3.connectionpool", "urllib3.connection"):
     logging.getLogger(_name).addFilter(lambda _record: not _in_request.get())
 
 
-class HttpEndpoint:
-    """One URL. Thread-safe. Raises `HydraError` if the URL is malformed."""
+class RpcEndpoint(ABC):
+    """One server of JSON-RPC, which errors call by its `name`. Thread-safe."""
 
-    def __init__(self, url: str) -> None:
-        self.name = _redact(url)
-        self._host_key = hosted.key_in(url)
-        if self._host_key is not None:
-            url = f"https://{url.rpartition('@')[2]}"
-        parts = _split(url)
-        if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
-            raise HydraError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
-        self._url = url
-        self._host = parts.hostname
-        self._local = threading.local()
-        # Shared, or each of a daemon's hundreds of threads would keep a connection open.
-        self._connections = HTTPAdapter(pool_maxsize=IDLE_CONNECTIONS)
-        if self._host_key is not None:
-            self._connections = PinnedAdapter(self._host, parts.port, self._host_key, IDLE_CONNECTIONS)
-        # HTTP_PROXY applies neither to a local chain nor to a host, whose peers are also reached directly.
-        self._is_direct = self._host in _LOOPBACK or self._host_key is not None
+    def __init__(self, name: str) -> None:
+        self.name = name
         self._ids = itertools.count(1)
 
     def attempt(self, method: str, params: Any, timeout: float) -> Any:
@@ -70,23 +53,6 @@ class HttpEndpoint:
             RpcError: The response is a JSON-RPC error.
             NoResponseError: Anything else happened than a well-formed answer to this very request.
         """
-        try:
-            return self._call(method, params, timeout)
-        except NoResponseError as error:
-            proxy = self._proxy()
-            if proxy:  # a refusal, a timeout or an error page may be the proxy's, while the chain is well
-                error.what += f" via the proxy {proxy}"
-                error.remedy = f"check HTTP_PROXY and HTTPS_PROXY, or set NO_PROXY={self._host}"
-            raise
-
-    def _proxy(self) -> str:
-        """Return the proxy that HTTP_PROXY or the system's settings select, without its credentials, or ""."""
-        if self._is_direct:
-            return ""
-        proxies = requests.utils.get_environ_proxies(self._url)
-        return _redact(requests.utils.select_proxy(self._url, proxies) or "")
-
-    def _call(self, method: str, params: Any, timeout: float) -> Any:
         request: dict[Any, Any] = {"jsonrpc": "2.0", "id": next(self._ids), "method": method, "params": params}
         status, body = self._post(Web3.to_json(request), timeout)
         response = _parse_object(body)
@@ -105,6 +71,43 @@ class HttpEndpoint:
             raise NoResponseError(f"malformed result of {method}: {error}") from None
         return response["result"]
 
+    @abstractmethod
+    def _post(self, body: str, timeout: float) -> tuple[int, bytes]:
+        """Send a request, and return the response's HTTP status and body. Raises NoResponseError."""
+
+
+class HttpEndpoint(RpcEndpoint):
+    """One URL. Raises `HydraError` if the URL is malformed."""
+
+    def __init__(self, url: str) -> None:
+        super().__init__(_redact(url))
+        parts = _split(url)
+        if parts is None or parts.scheme not in {"http", "https"} or not parts.hostname:
+            raise HydraError(f"invalid RPC URL {self.name!r}", expected='one like "http://127.0.0.1:8545"')
+        self._url = url
+        self._host = parts.hostname
+        self._local = threading.local()
+        # Shared, or each of a daemon's hundreds of threads would keep a connection open.
+        self._connections = HTTPAdapter(pool_maxsize=IDLE_CONNECTIONS)
+        self._is_direct = self._host in _LOOPBACK  # HTTP_PROXY does not apply to a local chain
+
+    def attempt(self, method: str, params: Any, timeout: float) -> Any:
+        try:
+            return super().attempt(method, params, timeout)
+        except NoResponseError as error:
+            proxy = self._proxy()
+            if proxy:  # a refusal, a timeout or an error page may be the proxy's, while the chain is well
+                error.what += f" via the proxy {proxy}"
+                error.remedy = f"check HTTP_PROXY and HTTPS_PROXY, or set NO_PROXY={self._host}"
+            raise
+
+    def _proxy(self) -> str:
+        """Return the proxy that HTTP_PROXY or the system's settings select, without its credentials, or ""."""
+        if self._is_direct:
+            return ""
+        proxies = requests.utils.get_environ_proxies(self._url)
+        return _redact(requests.utils.select_proxy(self._url, proxies) or "")
+
     def _post(self, body: str, timeout: float) -> tuple[int, bytes]:
         if not hasattr(self._local, "session"):
             self._local.session = requests.Session()
@@ -115,8 +118,7 @@ class HttpEndpoint:
         deadline = time.monotonic() + timeout
         token = _in_request.set(True)
         try:
-            post = partial(self._local.session.post, allow_redirects=self._host_key is None)
-            with post(self._url, body, timeout=timeout, stream=True) as response:
+            with self._local.session.post(self._url, body, timeout=timeout, stream=True) as response:
                 if response.status_code == HTTPStatus.TOO_MANY_REQUESTS:
                     raise NoResponseError("HTTP status 429", arrived=False, retry_after=_retry_after(response))
                 return response.status_code, _read(response, deadline)
@@ -130,8 +132,6 @@ class HttpEndpoint:
         if isinstance(error, requests.Timeout | urllib3.exceptions.ReadTimeoutError):
             return NoResponseError("timeout", timed_out=True)
         if isinstance(error, requests.exceptions.SSLError):
-            if self._host_key is not None:
-                return NoResponseError("the server did not prove that it has the key in the network's link")
             return NoResponseError("the TLS handshake or certificate check failed")
         if "NameResolutionError" in repr(error):
             return NoResponseError(f"cannot resolve host {self._host!r}", arrived=False)

@@ -8,7 +8,7 @@ from eth_utils.address import to_checksum_address
 
 from hydra_node.chain.amounts import format_coin
 from hydra_node.chain.bindings.base import ContractEvent, E
-from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.tx.fees import DEFAULT_MAX_FEE
 from hydra_node.errors import HydraError
@@ -24,6 +24,9 @@ class TransactionRejectedError(HydraError):
 
 def funding_remedy(chain_id: int, address: str, lacking: str, amount: str = "") -> str:
     """Return how an account gets what it is `lacking`, such as "USDC", on this chain. A token `amount` may be known."""
+    if chain_id == HOSTED_CHAIN:
+        quoted = f'"{amount}"' if amount else "AMOUNT"
+        return f"ask the host to run: hydra-node host grant {address} {quoted}"
     if chain_id in LOCAL_CHAINS:
         option = f' --amount "{amount}"' if amount else ""
         return f"send it {lacking}; the devnet's operator can run: hydra-node devnet fund {address}{option}"

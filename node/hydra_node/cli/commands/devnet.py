@@ -21,7 +21,6 @@ def up(
     chain: Annotated[str | None, typer.Option(help="For a new devnet: embedded (default), ganache or anvil.")] = None,
     port: Annotated[int | None, typer.Option(min=0, max=65535, help="JSON-RPC port. Default: 8545 if free.")] = None,
     block_time: Annotated[int | None, typer.Option(min=0, help="Seconds between blocks. At first, 1.")] = None,
-    share: Annotated[str, typer.Option(help="Let other machines join at this IP or IP:PORT. See `invite`.")] = "",
     *,
     client: Client,
     output: Output,
@@ -29,6 +28,7 @@ def up(
     """Start a local network that can train, and fund your wallet with test tokens.
 
     It runs in the background. After `devnet down`, it resumes with the same chain, validator and trainers.
+    For a network that other machines can join, see `host start`.
 
     Example: hydra-node devnet up
     """
@@ -45,14 +45,12 @@ def up(
         bare=bare,
         block_time=block_time,
         port=port,
-        share=share,
         listen=listen,
         user=user,
     )
-    then = "try: hydra-node devnet status"
-    if status.shared:
-        then = f"shared at {status.shared}; for a link, run: hydra-node invite"
-    text = f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}; {then}"
+    text = (
+        f"{status.chain} chain {status.chain_id} at {status.rpc}, peer at {status.peer}; try: hydra-node devnet status"
+    )
     output.event("up", text, directory=devnet.folder, **asdict(status))
     if client.config.rpc not in ("", status.rpc):
         # The URL is not shown, because it may contain an API key.
@@ -104,7 +102,6 @@ def status(client: Client, output: Output) -> None:
         "pid": now.pid,
         "directory": devnet.folder,
         "peers": [now.peer] if now.peer else [],
-        "shared": now.shared,
         "workers": now.workers,
         "contracts": now.contracts,
     }
@@ -119,8 +116,6 @@ def fund(
     output: Output,
 ) -> None:
     """Fund an account with devnet tokens and ether for gas.
-
-    For a member of a shared devnet, use the address that their `wallet list` shows after joining.
 
     Example: hydra-node devnet fund me
     """

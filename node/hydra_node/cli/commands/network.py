@@ -5,11 +5,10 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.options import take_link_rpc
+from hydra_node.cli.console.options import NameOption, read_link, take_link_rpc
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client, Profile
 from hydra_node.errors import InvalidOptionError
-from hydra_node.roles.participant.join_link import JoinLink
 
 
 def deploy(
@@ -46,30 +45,30 @@ def _parse_overrides(overrides: list[str], token: str) -> dict[str, str]:
 
 
 def invite(client: Client, output: Output) -> None:
-    """Print a link with which others can join this network.
+    """Print a link with which others can join this network on a public chain.
 
-    The link holds the deployment and bootstrap peers. That of a shared devnet also holds its host's address and key.
+    The link holds the deployment and bootstrap peers. To a hosted network, its host invites with `host invite`.
 
     Example: hydra-node invite
     """
     link = client.invite()
-    if not JoinLink.parse(link).rpc:
-        typer.echo("the link holds no endpoint: others join with their own, by --rpc URL", err=True)
+    typer.echo("the link holds no endpoint: others join with their own, by --rpc URL", err=True)
     output.event("invite", link, link=link)
 
 
 def join(
     context: typer.Context,
-    link: Annotated[str, typer.Argument(help="The link that `hydra-node invite` printed.")],
+    link: Annotated[str, typer.Argument(help="The network's link, or - to paste it.")],
+    name: NameOption = "",
     replace: Annotated[bool, typer.Option("--replace", help="Replace the settings of another network.")] = False,
     *,
     client: Client,
 ) -> None:
     """Join a network from a link.
 
-    Verifies the contracts, saves the settings, creates a wallet if there is none and, on a devnet, requests test funds.
+    Verifies the contracts, saves the settings and creates a wallet if there is none. A host's invitation funds it.
     A link to a public chain needs your own --rpc.
 
     Example: hydra-node join hydra://join/LINK
     """
-    client.join(link, rpc=take_link_rpc(context, client), replace=replace)
+    client.join(read_link(link), rpc=take_link_rpc(context, client), name=name, replace=replace)

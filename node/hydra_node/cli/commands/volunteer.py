@@ -6,7 +6,7 @@ from typing import Annotated
 import msgspec
 import typer
 
-from hydra_node.cli.console.options import reject_conflicts, take_link_rpc
+from hydra_node.cli.console.options import NameOption, read_link, reject_conflicts, take_link_rpc
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
 from hydra_node.daemon import background
@@ -19,7 +19,8 @@ SHOWN_MESSAGES = 3
 
 def start(
     context: typer.Context,
-    link: Annotated[str, typer.Argument(help="A link from `hydra-node invite`. Default: the current network.")] = "",
+    link: Annotated[str, typer.Argument(help="A network's link, or - to paste it. Default: the current one.")] = "",
+    name: NameOption = "",
     stake: Annotated[str, typer.Option(help="Total stake. Default, for HYDRA only: what a few jobs need.")] = "",
     min_pay: Annotated[str, typer.Option(help="Skip jobs that pay less per hour. Default: 0.1 tokens.")] = "",
     at_login: Annotated[
@@ -43,7 +44,7 @@ def start(
     Example: hydra-node volunteer start hydra://join/LINK
     """
     if no_train:
-        reject_conflicts(context, "--no-train", "link", "stake", "min_pay")
+        reject_conflicts(context, "--no-train", "link", "name", "stake", "min_pay")
     if foreground:
         if not no_train:
             remedy = "to train in this terminal, run: hydra-node stake-and-train --follow"
@@ -56,7 +57,7 @@ def start(
     volunteer = client.volunteer
     if at_login is False:
         volunteer.start_at_login(enabled=False)  # first, or `start` would save the password for it
-    volunteer.start(link, train=not no_train, rpc=own_rpc, stake=stake, min_pay=min_pay)
+    volunteer.start(read_link(link), train=not no_train, rpc=own_rpc, name=name, stake=stake, min_pay=min_pay)
     if at_login is None:
         if no_train or volunteer.status().starts_at_login:
             return

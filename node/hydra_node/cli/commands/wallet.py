@@ -29,7 +29,7 @@ def _show(session: Session, name: str, wallet: Wallet, output: Output) -> None:
     address = session.record_address(wallet)
     text = f"{name}: {address}"
     if address != wallet.address:
-        text += f" on this shared devnet, and {wallet.address} on public chains"
+        text += f" on this hosted network, and {wallet.address} on public chains"
     output.event("wallet", text, name=name, address=address)
 
 
@@ -44,7 +44,7 @@ def list_(client: Client, output: Output) -> None:
     empty = "no wallets yet; create one with: hydra-node wallet new NAME"
     output.table("wallets", ("name", "address", "file"), rows, empty)
     if session.host_key is not None:
-        output.note("these addresses are for this shared devnet only")
+        output.note("these addresses are for this hosted network only")
     for name, address, _ in rows:
         if address is None:
             output.note(f"to find the address of {name}, unlock it once: hydra-node balance --wallet {name}")

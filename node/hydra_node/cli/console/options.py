@@ -12,6 +12,7 @@ from hydra_node.session.config import read_setting
 NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or campaign.")]
 FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
 
+NameOption = Annotated[str, typer.Option(help="What the host of the link calls you. Default: your user name.")]
 LicenseOption = Annotated[str, typer.Option("--license", help="License of the data, such as CC0-1.0.")]
 
 COLUMN_MAPPING = ("label", "text", "image", "split", "sheet", "encoding")
@@ -38,6 +39,11 @@ def reject_without(context: typer.Context, missing: str, *parameters: str) -> No
     """Raise InvalidOptionError if any of `parameters`, which need what is `missing`, was given by the user."""
     for given in given_options(context, *parameters):
         raise InvalidOptionError(f"{given} has no effect without {missing}", remedy=f"remove it, or add {missing}")
+
+
+def read_link(argument: str) -> str:
+    """Return a link, which is asked for if the argument is "-". Other users of a machine can read a command line."""
+    return str(typer.prompt("Link", err=True)) if argument == "-" else argument
 
 
 def take_link_rpc(context: typer.Context, client: Client) -> str:

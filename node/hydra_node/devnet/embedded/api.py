@@ -134,15 +134,15 @@ def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> Co
     raise RefusalError(f"EVM error: {computation.error!r}")
 
 
-def estimate(state: StateAPI, message: SimulatedCall) -> int:
-    """Return a gas limit with which the call succeeds. Raises RefusalError if there is none.
+def estimate(state: StateAPI, message: SimulatedCall, max_gas: int = GAS_LIMIT) -> int:
+    """Return a gas limit of up to `max_gas` with which the call succeeds. Raises RefusalError if there is none.
 
     Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from that.
     """
-    computation = execute(state, message)
-    gas = GAS_LIMIT - computation.get_gas_remaining() + computation.data_floor_gas
+    computation = execute(state, message, max_gas)
+    gas = max_gas - computation.get_gas_remaining() + computation.data_floor_gas
     stride = gas // 32
-    while gas < GAS_LIMIT:
+    while gas < max_gas:
         try:
             execute(state, message, gas)
         except RefusalError:
@@ -150,7 +150,18 @@ def estimate(state: StateAPI, message: SimulatedCall) -> int:
             stride *= 2
         else:
             return gas
-    return GAS_LIMIT
+    return max_gas
+
+
+def decode_transaction(raw: bytes) -> SignedTransactionAPI:
+    """Return a transaction whose signature is valid. Raises RefusalError."""
+    try:
+        transaction = PragueVM.get_transaction_builder().decode(raw)
+        transaction.validate()
+        _ = transaction.sender
+    except (RLPException, UnrecognizedTransactionType, ValidationError, BadSignature) as error:
+        raise RefusalError(f"invalid transaction: {error}") from error
+    return transaction
 
 
 PRIORITY_FEE = 10**9
@@ -167,13 +178,17 @@ BlockTag = Annotated[str | int, _block_tag]
 
 
 class EthApi:
-    """The part of Ethereum's JSON-RPC API that Hydra and wallets use, and two methods that skip time."""
+    """The part of Ethereum's JSON-RPC API that Hydra and wallets use, and two methods that skip time.
 
-    def __init__(self, producer: BlockProducer) -> None:
+    A call or a transaction may use up to `max_gas`.
+    """
+
+    def __init__(self, producer: BlockProducer, max_gas: int = GAS_LIMIT) -> None:
+        self._max_gas = max_gas
         self._producer = producer
         self._chain = producer.chain
         # Every participant polls the same views, and py-evm takes tens of milliseconds for each.
-        self._cached_output = lru_cache(32)(self._output)
+        self._cached_output = lru_cache(256)(self._output)
         self._estimating = asyncio.Lock()
 
     def methods(self) -> dict[str, Callable[..., Any]]:
@@ -212,21 +227,20 @@ class EthApi:
         return self._cached_output(message, self._number(tag))
 
     def _output(self, message: SimulatedCall, number: int) -> str:
-        return f"0x{execute(self._state(number), message).output.hex()}"
+        return f"0x{execute(self._state(number), message, self._max_gas).output.hex()}"
 
     async def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
         # Estimates that share the GIL all end late. While a job's settlement is late, ever more participants try to
         # send it themselves. In turn, the first one gets through.
         async with self._estimating:
-            return hex(await asyncio.to_thread(lambda: estimate(self._state(tag), message)))
+            return hex(await asyncio.to_thread(lambda: estimate(self._state(tag), message, self._max_gas)))
 
     def _send(self, raw: Data) -> str:
-        try:
-            transaction = PragueVM.get_transaction_builder().decode(raw)
-            transaction.validate()
-            self._check(transaction)
-        except (RLPException, UnrecognizedTransactionType, ValidationError, BadSignature) as error:
-            raise RefusalError(f"invalid transaction: {error}") from error
+        return self.submit(decode_transaction(raw))
+
+    def submit(self, transaction: SignedTransactionAPI) -> str:
+        """Check a decoded transaction, add it to the pool, and return its hash. Raises RefusalError."""
+        self._check(transaction)
         self._producer.submit(transaction)
         return encode_hex(transaction.hash)
 
@@ -237,7 +251,7 @@ class EthApi:
             raise RefusalError("blob transactions are not supported")
         if transaction.chain_id not in (None, self._chain.chain_id):
             raise RefusalError("invalid chain id for signer")
-        if transaction.gas > GAS_LIMIT:
+        if transaction.gas > self._max_gas:
             raise RefusalError("exceeds block gas limit")
         if transaction.gas < _min_gas(transaction):
             raise RefusalError("intrinsic gas too low")
@@ -270,10 +284,7 @@ class EthApi:
     def _logs(self, query: LogFilter) -> list[Json]:
         wanted = set(map(encode_hex, query.address))
         logs: list[Json] = []
-        for number in range(query.first, query.last + 1):
-            block = self._chain.block(number)
-            if block is None:
-                break
+        for block in self._chain.used_blocks(query.first, query.last):
             for index in range(len(block.receipts)):
                 logs += [log for log in log_views(block, index) if log["address"] in wanted]
             if len(logs) > MAX_LOGS:

@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Self
@@ -68,6 +68,11 @@ class EvmChain:
     def block(self, number: int) -> SealedBlock | None:
         return self._cached_block(number) if number <= self.head.block_number else None
 
+    def used_blocks(self, first: int, last: int) -> Iterator[SealedBlock]:
+        """Yield the blocks with transactions in an inclusive range. Most blocks are empty, and are not even read."""
+        for number in self._database.used_blocks(first, min(last, self.head.block_number)):
+            yield self._cached_block(number)
+
     def find_block(self, block_hash: bytes) -> SealedBlock | None:
         try:
             return self.block(self._chain.get_block_header_by_hash(Hash32(block_hash)).block_number)
@@ -128,6 +133,8 @@ class EvmChain:
         filled = vm.set_block_transactions_and_withdrawals(vm.get_block(), header, tuple(mined), tuple(receipts))
         block = vm.mine_block(filled).block
         self._chain.chaindb.persist_block(block)
+        if mined:
+            self._database.mark_used(block.number)
         self._database.commit()
         self.head = block.header
         return tried

@@ -38,6 +38,9 @@ class TransactionPool:
                 raise RefusalError("txpool is full for this account")
             self._waiting[slot] = transaction
 
+    def is_empty(self) -> bool:
+        return not self._waiting
+
     def next_nonce(self, sender: Address, nonce: int) -> int:
         """Return the sender's first nonce from `nonce` on that no waiting transaction has."""
         with self._lock:

@@ -13,9 +13,10 @@ from hydra_node.system.filesystem import private_directory
 _SETUP = """
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA journal_mode = WAL;
-PRAGMA synchronous = NORMAL;
+PRAGMA synchronous = FULL;
 PRAGMA cache_size = -65536;
 CREATE TABLE IF NOT EXISTS entry (key BLOB PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS used_block (number INTEGER PRIMARY KEY);
 """
 
 
@@ -24,7 +25,7 @@ class DatabaseUnusableError(HydraError):
 
 
 class ChainDatabase(BaseDB):
-    """A thread-safe store. A crash of the process loses exactly the writes since the last `commit`."""
+    """A thread-safe store. A crash or a power cut loses exactly the writes since the last `commit`."""
 
     def __init__(self, db: sqlite3.Connection) -> None:
         self._db = db
@@ -57,6 +58,17 @@ class ChainDatabase(BaseDB):
     def __delitem__(self, key: bytes) -> None:
         with self._lock:
             self._db.execute("DELETE FROM entry WHERE key = ?", (key,))
+
+    def mark_used(self, number: int) -> None:
+        """Record that a block has transactions."""
+        with self._lock:
+            self._db.execute("INSERT OR IGNORE INTO used_block VALUES (?)", (number,))
+
+    def used_blocks(self, first: int, last: int) -> list[int]:
+        """Return the numbers of the blocks with transactions in an inclusive range, in order."""
+        with self._lock:
+            rows = self._db.execute("SELECT number FROM used_block WHERE number BETWEEN ? AND ?", (first, last))
+            return sorted(number for (number,) in rows)
 
     def commit(self) -> None:
         with self._lock:

@@ -2,6 +2,8 @@
 
 While no datagram arrives from the internet, the node repeats its requests over connections to the same addresses, since
 every peer uses one port number for UDP and TCP. It keeps sending datagrams too, so it notices when UDP works again.
+
+A hosted network uses no UDP, on which anybody could ask for the members' addresses. Its host holds all records.
 """
 
 import asyncio
@@ -41,12 +43,30 @@ class DhtOverTcp:
         if (is_repeat or self._needed) and not self._requests.locked():
             self._tasks.start(self._request(datagram, address))
 
+    def send_to_host(self, host: PeerId, datagram: bytes, address: Address, is_repeat: bool) -> None:
+        """Send a request to a hosted network's `host`, in the background."""
+        if not is_repeat and not self._requests.locked():
+            self._tasks.start(self._ask_host(host, datagram, address))
+
     async def serve(self, sender: PeerId, message: Message) -> Message:
         """Answer a request. Raises PeerError."""
         host = self._transport.host_of(sender)
         if not host:  # a relay would hide the subnet, to which the DHT's limits apply
             raise UnexpectedFrameError("DHT requests need a direct connection")
         return Message(self._dht.answer(message.body, host))
+
+    async def _ask_host(self, host: PeerId, datagram: bytes, address: Address) -> None:
+        async with self._requests:
+            await self._transport.wait_connected(host, REQUEST_SECONDS)
+            connection = self._transport.connection(host)
+            if connection is None:
+                return
+            try:
+                response = await connection.request(PROTOCOL, Message(datagram), REQUEST_SECONDS)
+            except PeerError as error:
+                log.debug("a DHT request to the host failed: %s", error)
+                return
+        self._dht.receive(response.body, address)
 
     async def _request(self, datagram: bytes, address: Address) -> None:
         try:

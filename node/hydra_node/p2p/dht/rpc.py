@@ -170,6 +170,8 @@ class DhtProtocol(asyncio.DatagramProtocol):
         self.table = RoutingTable(self.node_id, self, self._loop.time)
         self.on_contact: Callable[[Contact], None] = lambda contact: None
         self.send_over_tcp: Callable[[bytes, Address, bool], None] = lambda datagram, address, is_repeat: None
+        self.uses_udp = True
+        """If false, all requests go to `send_over_tcp`."""
         self._last_heard = -math.inf
 
     @property
@@ -262,6 +264,8 @@ class DhtProtocol(asyncio.DatagramProtocol):
             self._transport.sendto(messages.encode(message), (map_ipv4(self._bound, address[0]), address[1]))
 
     def _send_request(self, request: Request, address: Address, *, is_repeat: bool) -> None:
+        if not self.uses_udp:
+            self.send_over_tcp(messages.encode(request), address, is_repeat)
         if self._transport is None or self._transport.is_closing():
             return  # the timer of a retransmission can outlive the node
         self._send(request, address)

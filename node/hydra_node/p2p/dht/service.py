@@ -388,10 +388,13 @@ class Dht:
         return self._protocol.hears_udp
 
     def fall_back_to(self, transport: Transport, tasks: TaskOwner) -> None:
-        """Use TCP connections whenever UDP is blocked, and serve the peers that do so."""
+        """Use TCP connections whenever UDP is blocked or the network is hosted, and serve the peers that do so."""
         fallback = over_tcp.DhtOverTcp(self._protocol, transport, tasks)
         transport.handlers[over_tcp.PROTOCOL] = fallback.serve
         self._protocol.send_over_tcp = fallback.send
+        if transport.admission is not None:
+            self._protocol.send_over_tcp = partial(fallback.send_to_host, transport.admission.membership.host)
+            self._protocol.uses_udp = False
 
     async def wait_first_attempt(self) -> None:
         """Wait until the first bootstrap attempt finishes, successfully or not."""
@@ -469,7 +472,8 @@ class Dht:
             self._saved, self._sequence = load_state(self._state_file)
         async with contextlib.AsyncExitStack() as stack:
             try:
-                await stack.enter_async_context(udp.listening(self._protocol, host, port))
+                if self._protocol.uses_udp:
+                    await stack.enter_async_context(udp.listening(self._protocol, host, port))
             except OSError as error:
                 raise PortUnavailableError.from_os_error(error, "UDP", host, port) from error
             stack.callback(self.save)

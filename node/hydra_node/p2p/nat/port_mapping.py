@@ -26,11 +26,13 @@ class PortMapping:
 
     Attributes:
         external_port: The router's port that leads to this machine, or None.
+        external_host: The router's public IP address, while there is a mapping.
         failure: Why there is no mapping, after an attempt.
     """
 
     def __init__(self, port: int) -> None:
         self.external_port: int | None = None
+        self.external_host = ""
         self.failure = ""
         self._port = port
         self._router: miniupnpc.UPnP | None = None
@@ -50,6 +52,7 @@ class PortMapping:
         with self._lock:
             try:
                 self._router = self._router or _find_router()
+                self.external_host = _public_host(self._router)
                 self.external_port = self._map(self._router)
                 self.failure = ""
             except PeerError as error:
@@ -94,7 +97,7 @@ class PortMapping:
 
 
 def _find_router() -> miniupnpc.UPnP:
-    """Search the local network for a router that is directly on the internet. Raises PeerError."""
+    """Search the local network for a router. Raises PeerError."""
     router = miniupnpc.UPnP()
     router.discoverdelay = DISCOVERY_MS
     try:
@@ -102,10 +105,15 @@ def _find_router() -> miniupnpc.UPnP:
         router.selectigd()
     except Exception as error:
         raise PeerError("no router offers UPnP") from error
+    return router
+
+
+def _public_host(router: miniupnpc.UPnP) -> str:
+    """Return a router's address on the internet, which may change at any time. Raises PeerError if it has none."""
     try:
         external_host = router.externalipaddress()
     except Exception as error:
         raise PeerError(f"the router does not tell its public address ({error})") from error
     if not is_public(external_host):  # some routers report a private address as an empty one
         raise PeerError("the router is behind another router or the provider's NAT (double NAT)")
-    return router
+    return str(external_host)

@@ -5,12 +5,14 @@ import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_name, is_public, is_routable
+from hydra_node.p2p.admission import MemberFilter, Membership
 from hydra_node.p2p.dht.messages import node_id_of
 from hydra_node.p2p.dht.records import PEER_PREFIX, Record
 from hydra_node.p2p.dht.service import STATE_FILE, Dht
@@ -18,6 +20,7 @@ from hydra_node.p2p.errors import MalformedFrameError, PeerError, PeerUnreachabl
 from hydra_node.p2p.identity import Identity, PeerId
 from hydra_node.p2p.nat.reachability import DIAL_BACK_PROTOCOL, DialBackResult, Reachability
 from hydra_node.p2p.nat.upgrade import PUNCH_PROTOCOL, REVERSE_PROTOCOL, Upgrader
+from hydra_node.p2p.node import member_list
 from hydra_node.p2p.node.bootstrap import bootstrap_problems
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import relay
@@ -62,12 +65,14 @@ class PeerOptions:
         relay_limit: Bandwidth for relaying between other peers, in bytes per second; 0 disables relaying.
         stranger_limit: Bandwidth for serving blocks to all strangers together, in bytes per second; None for no limit.
         client_mode: Advertise no addresses or content. Use it for short-lived nodes, which peers should not redial.
+        membership: On a hosted network, this node's. The bootstrap peers must then begin with the host.
     """
 
     advertise: str | None = None
     relay_limit: float = RELAY_SPEED
     stranger_limit: float | None = None
     client_mode: bool = False
+    membership: Membership | None = None
 
 
 class PeerNode:
@@ -90,10 +95,12 @@ class PeerNode:
         self._extra_bootstrap: Sequence[PeerAddress] = ()
         self._state_dir = state_dir
         self._peerstore = PeerStore()
-        self._transport = Transport(identity, self._peerstore)
+        self._transport = Transport(identity, self._peerstore, options.membership)
         self._handlers = self._transport.handlers
         self.relay = Relay(self._transport.connection, options.relay_limit)
         entries = [(entry.host, entry.port) for entry in self._bootstrap]
+        if options.membership is not None:
+            entries = entries[:1]  # the host, which is the only node of the DHT
         self.dht = Dht(identity, entries, state_dir / STATE_FILE if state_dir else None)
 
     @classmethod
@@ -131,8 +138,9 @@ class PeerNode:
             stack.callback(node._save_peerstore)
             stack.push_async_callback(node._transport.close)
             stack.push_async_callback(tasks.close)
-            await node._bind(stack, host, port)
             node.dht.fall_back_to(node._transport, tasks)
+            node._learn_members(tasks)
+            await node._bind(stack, host, port)
             tasks.start(node._explain_isolation())
             tasks.start(node._transport.keep_alive())
             tasks.start(node.dht.run())
@@ -151,6 +159,16 @@ class PeerNode:
     def client_mode(self) -> bool:
         """Whether this node advertises no addresses or content (see `PeerOptions`)."""
         return self._options.client_mode
+
+    @property
+    def admission(self) -> MemberFilter | None:
+        """The members of this node's hosted network, or None if anybody may connect."""
+        return self._transport.admission
+
+    @property
+    def transport(self) -> Transport:
+        """The node's connections and its port."""
+        return self._transport
 
     @property
     def peers(self) -> tuple[PeerId, ...]:
@@ -180,7 +198,12 @@ class PeerNode:
         return self.subnet(peer_id) or peer_id
 
     def is_stranger(self, peer_id: PeerId) -> bool:
-        """Return whether a peer is neither one of the `partners` nor connected directly from a private network."""
+        """Return whether a peer is neither one of the `partners` nor connected directly from a private network.
+
+        A hosted network has no strangers.
+        """
+        if self.admission is not None:
+            return False
         is_nearby = bool(self.remote_host(peer_id)) and not self.subnet(peer_id)
         return not is_nearby and peer_id not in self.partners
 
@@ -270,6 +293,8 @@ class PeerNode:
     def set_extra_bootstrap(self, addresses: Sequence[PeerAddress]) -> None:
         """Use `addresses` as additional bootstrap peers, replacing those of the previous call."""
         self._peerstore.add(addresses)
+        if self.admission is not None:  # the host is the only entry, and the only node of the DHT
+            return
         self._extra_bootstrap = addresses
         self.dht.set_extra_bootstrap([(address.host, address.port) for address in addresses])
 
@@ -311,6 +336,17 @@ class PeerNode:
         if self._is_on_internet():
             found = [address for address in found if is_routable(address.host)]
         return [each for each in found if each.peer_id == peer_id and not is_name(each.host)][:MAX_ADDRESSES]
+
+    def _learn_members(self, tasks: TaskOwner) -> None:
+        """On a hosted network, serve the list of members as its host, or else follow that list."""
+        admission = self.admission
+        if admission is None:
+            return
+        if admission.membership.host == self.peer_id:
+            self.handle(member_list.PROTOCOL, partial(member_list.serve, admission))
+        else:
+            host_addresses = [each for each in self._bootstrap if each.peer_id == admission.membership.host]
+            tasks.start(member_list.follow(admission, self._transport, host_addresses))
 
     def _is_on_internet(self) -> bool:
         hosts = [*(contact.host for contact in self.dht.contacts), *map(self.remote_host, self.peers)]
@@ -443,7 +479,9 @@ class PeerNode:
         fresh = [address for address in await self.resolve(peer_id) if address not in known]
         if failure is not None and not fresh:
             raise failure
-        return await self._transport.connect(peer_id, fresh or await self._await_address(peer_id))
+        if not fresh and self.admission is None:  # on a hosted network, the host's relay needs no address
+            fresh = list(await self._await_address(peer_id))
+        return await self._transport.connect(peer_id, fresh)
 
     async def _await_address(self, peer_id: PeerId) -> Sequence[PeerAddress]:
         """Poll for the addresses of a peer that may have just started and not yet published them."""

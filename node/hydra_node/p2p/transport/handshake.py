@@ -1,8 +1,8 @@
 """How two peers encrypt a new connection and prove their identities to each other.
 
     server -> client   Challenge(nonce, incarnation, the client's observed address, time)
-    client -> server   Proof(peer ID, incarnation, addresses, signature, the connection to resume)
-    server -> client   HandshakeResult
+    client -> server   Proof(peer ID, incarnation, addresses, signature, the connection to resume, pass)
+    server -> client   HandshakeResult(refusal or pass)
 
 TLS authenticates the server's key, which the client compares with the expected peer ID. The client then signs the
 server's certificate fingerprint and fresh nonce. This binds the proof to one connection and one server, preventing
@@ -30,6 +30,7 @@ from cryptography.hazmat.primitives.serialization import BestAvailableEncryption
 from cryptography.x509.oid import NameOID
 
 from hydra_node.p2p.address import MAX_ADDRESS_TEXT, Endpoint, PeerAddress, unmap_ipv4
+from hydra_node.p2p.admission import PASS_SIZE
 from hydra_node.p2p.errors import HandshakeFailedError, InvalidAddressError, NotAdmittedError, PeerError, WrongPeerError
 from hydra_node.p2p.identity import SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 from hydra_node.p2p.transport.frames import decode_body
@@ -101,6 +102,12 @@ class TlsStream:
         except ValueError:  # a fatal TLS error has followed the handshake
             return b""
 
+    @property
+    def protocol(self) -> str | None:
+        """The protocol that the client has chosen with ALPN. Peers choose none."""
+        chosen: str | None = self.writer.get_extra_info("ssl_object").selected_alpn_protocol()
+        return chosen
+
     def abort(self) -> None:
         self.writer.transport.abort()
 
@@ -170,6 +177,8 @@ _LENGTH_SIZE = 4
 Incarnation = Annotated[bytes, msgspec.Meta(min_length=INCARNATION_SIZE, max_length=INCARNATION_SIZE)]
 AddressText = Annotated[str, msgspec.Meta(max_length=MAX_ADDRESS_TEXT)]
 Release = Annotated[str, msgspec.Meta(max_length=64)]
+Pass = Annotated[bytes, msgspec.Meta(max_length=PASS_SIZE)]
+"""What shows that a peer belongs to a hosted network; see `admission`. It is empty on any other network."""
 
 
 class Challenge(msgspec.Struct, frozen=True, array_like=True):
@@ -194,13 +203,15 @@ class Proof(msgspec.Struct, frozen=True, array_like=True):
     signature: Annotated[bytes, msgspec.Meta(min_length=SIGNATURE_SIZE, max_length=SIGNATURE_SIZE)]
     resumes: Annotated[bytes, msgspec.Meta(max_length=NONCE_SIZE)] = b""
     release: Release = ""
+    member_pass: Pass = b""
 
 
 class HandshakeResult(msgspec.Struct, frozen=True, array_like=True):
-    """The server's response: empty on success, otherwise the error's class name and message."""
+    """The server's response: its pass on success, otherwise the error's class name and message."""
 
     refusal: str = ""
     text: str = ""
+    member_pass: Pass = b""
 
 
 class DuplicateConnectionError(HandshakeFailedError):

@@ -12,13 +12,14 @@ import socket
 import time
 import weakref
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from functools import partial
 from typing import Any
 
 import msgspec
 
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_routable
+from hydra_node.p2p.admission import MemberFilter, Membership
 from hydra_node.p2p.backoff import Backoff
 from hydra_node.p2p.errors import (
     HandshakeFailedError,
@@ -62,15 +63,20 @@ class Transport:
     Args:
         identity: The key that this node authenticates with.
         peerstore: Learns the addresses that peers advertise, and those that worked.
+        membership: On a hosted network, this node's. Only the peers of members can then connect, in either direction.
 
     Attributes:
+        admission: The members of a hosted network, or None if anybody may connect.
         handlers: The handler of each protocol.
         addresses: The addresses that this node advertises.
         incarnation: Random bytes that tell this run from others; see `handshake`.
         on_relayed: Runs for each connection that this node has dialed through a relay, at most until it closes.
     """
 
-    def __init__(self, identity: Identity, peerstore: PeerStore) -> None:
+    def __init__(self, identity: Identity, peerstore: PeerStore, membership: Membership | None = None) -> None:
+        self.admission = MemberFilter(membership, self._disconnect_removed) if membership else None
+        self._own_pass = membership.pass_for(identity.peer_id) if membership else b""
+        self._other_protocols: dict[str, Callable[[TlsStream], Awaitable[None]]] = {}
         self._identity = identity
         self._peerstore = peerstore
         self._tasks = TaskOwner()
@@ -90,6 +96,14 @@ class Transport:
         self.handlers: dict[str, Handler] = {}
         self.listener = tcp.Listener(self._authenticate_client)
         self.tunnels = Tunnels(self.connection, self._tasks, self.accept)
+
+    def share_port(self, protocol: str, authenticate: Callable[[TlsStream], Awaitable[None]]) -> None:
+        """Pass the clients that choose `protocol` with ALPN to `authenticate`, so that one open port serves both.
+
+        It runs within the listener's limits on time and number. Unless it raises, it owns the stream.
+        """
+        self._other_protocols[protocol] = authenticate
+        self._server_tls.set_alpn_protocols(list(self._other_protocols))
 
     def connection(self, peer_id: PeerId) -> Connection | None:
         """Return the open connection to a peer, if any."""
@@ -195,12 +209,17 @@ class Transport:
         tls = await TlsStream.accept(sock, self._server_tls, relay)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(tls.abort)
+            if self._other_protocols and tls.protocol is not None:
+                await self._other_protocols[tls.protocol](tls)
+                on_failure.pop_all()
+                return
             nonce = secrets.token_bytes(handshake.NONCE_SIZE)
             challenge = handshake.Challenge(nonce, self.incarnation, tls.remote, int(time.time()), release.current())
             handshake.write(tls, challenge)
             proof = await handshake.read(tls, handshake.Proof)
             try:
                 peer_id, addresses = handshake.check(proof, fingerprint(self._certificate), nonce)
+                await self._check_pass(peer_id, proof.member_pass)
                 if proof.resumes:
                     self._check_movable(peer_id, proof.resumes, tls)
                 else:
@@ -212,14 +231,21 @@ class Transport:
                 tls.writer.close()
                 await tls.writer.wait_closed()
                 raise
-            handshake.write(tls, handshake.HandshakeResult())
+            handshake.write(tls, handshake.HandshakeResult(member_pass=self._own_pass))
             on_failure.pop_all()
         if proof.resumes:
             self._connections[peer_id].move_to(tls)
         else:
-            self._establish(tls, peer_id, nonce, proof.release, dialed=None)
+            self._establish(tls, peer_id, nonce, proof.release, dialed=None, member_pass=proof.member_pass)
         on_this_machine = bool(tls.host) and is_loopback(tls.host)
         self._peerstore.update([address for address in addresses if on_this_machine or is_routable(address.host)])
+
+    async def _check_pass(self, peer_id: PeerId, member_pass: bytes) -> None:
+        if self.admission is not None:
+            await self.admission.check(peer_id, member_pass)
+
+    def _disconnect_removed(self, peer_id: PeerId) -> None:
+        self._drop(self._connections[peer_id], "the host has removed its member")
 
     def _check_inbound(self, peer_id: PeerId, incarnation: bytes) -> None:
         if peer_id == self._identity.peer_id:
@@ -242,7 +268,9 @@ class Transport:
         oldest = next(each for each in incoming if subnet_of(each.host) == victim)
         oldest.abort("evicted in favor of a peer from another subnet")
 
-    def _establish(self, tls: TlsStream, peer_id: PeerId, nonce: bytes, version: str, dialed: bytes | None) -> None:
+    def _establish(
+        self, tls: TlsStream, peer_id: PeerId, nonce: bytes, version: str, *, dialed: bytes | None, member_pass: bytes
+    ) -> None:
         """Make an authenticated stream the connection to its peer, in place of any earlier one."""
         if peer_id in self._connections:
             self._drop(self._connections[peer_id], "the peer reconnected")
@@ -250,6 +278,8 @@ class Transport:
         connection.release = version
         self._warn_of_release(connection)
         self._connections[peer_id] = connection
+        if self.admission is not None:
+            self.admission.connected(peer_id, member_pass)
         receiving = self._tasks.start(connection.receive())
         self._receiving.add(receiving)
         receiving.add_done_callback(self._receiving.discard)
@@ -276,6 +306,8 @@ class Transport:
         if self._connections.get(peer_id) is not connection:
             return
         del self._connections[peer_id]
+        if self.admission is not None:
+            self.admission.disconnected(peer_id)
         self.tunnels.disconnected(peer_id)
         for callback in list(self._disconnect_callbacks):
             try:
@@ -289,7 +321,7 @@ class Transport:
     async def _dial_any(self, peer_id: PeerId, addresses: Iterable[PeerAddress]) -> Connection:
         cause = "its own dial did not arrive"
         try:
-            address, tls = await self._open_first(addresses)
+            address, tls = await self._open_first([*addresses, *self._circuits_through_host(peer_id)])
             self._peerstore.update([address])  # to try it first next time
             await self._authenticate_to(peer_id, tls)
         except DuplicateConnectionError:
@@ -307,6 +339,15 @@ class Transport:
         )
         self._backoff.record_failure(peer_id, asyncio.get_running_loop().time(), error)
         raise error
+
+    def _circuits_through_host(self, peer_id: PeerId) -> list[PeerAddress]:
+        """Return the way to any peer of a hosted network, which works even if all of its own addresses are private."""
+        if self.admission is None:
+            return []
+        host = self.admission.membership.host
+        if peer_id == host or self.connection(host) is None:
+            return []
+        return [address.circuit_to(peer_id) for address in self.direct_addresses(host)[:1]]
 
     async def _open_first(self, addresses: Iterable[PeerAddress]) -> tuple[PeerAddress, TlsStream]:
         """Race the addresses, relays last, and return the first at which the right peer answers. Raises PeerError.
@@ -356,18 +397,23 @@ class Transport:
             if self.connection(peer_id) is not None:
                 raise DuplicateConnectionError("an inbound connection was established first")
             self._committed.add(peer_id)  # the server may accept from now on, so peer IDs must break a tie
-            await self._prove(peer_id, tls, challenge)
-        self._establish(tls, peer_id, challenge.nonce, challenge.release, dialed=challenge.incarnation)
+            member_pass = await self._prove(peer_id, tls, challenge)
+        self._establish(
+            tls, peer_id, challenge.nonce, challenge.release, dialed=challenge.incarnation, member_pass=member_pass
+        )
 
     async def _prove(
         self, peer_id: PeerId, tls: TlsStream, challenge: handshake.Challenge, resumes: bytes = b""
-    ) -> None:
+    ) -> bytes:
+        """Answer the server's challenge, and return its pass."""
         server = fingerprint(tls.certificate)
         proof = handshake.prove(self._identity, server, challenge.nonce, self.incarnation, self.addresses)
-        handshake.write(tls, msgspec.structs.replace(proof, resumes=resumes))
+        handshake.write(tls, msgspec.structs.replace(proof, resumes=resumes, member_pass=self._own_pass))
         result = await handshake.read(tls, handshake.HandshakeResult)
         if result.refusal:
             raise handshake.refusal_error(result, peer_id)
+        await self._check_pass(peer_id, result.member_pass)  # the server can send requests on this connection too
+        return result.member_pass
 
     # Leaving a relay
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
 
@@ -55,11 +55,24 @@ PUBLIC_CLOCK = Clock(
     application_seconds=90,
     seat_seconds=420,
 )
+HOSTED_CLOCK = Clock(
+    certify_seconds=30,
+    min_stall_seconds=180,
+    accuse_seconds=5,
+    link_speed=2.5e6,
+    application_seconds=5,
+    seat_seconds=120,
+)
 DEVNET_CLOCK = Clock(certify_seconds=30, min_stall_seconds=60, accuse_seconds=2, link_speed=50e6)
 
 
 def clock_of(chain_id: int) -> Clock:
-    """Return a chain's clock. On a devnet, gas is free, blocks come at once, and there are no strangers."""
+    """Return a chain's clock. On a devnet, gas is free, blocks come at once, and there are no strangers.
+
+    The same holds on a hosted network, but its members are on home links.
+    """
+    if chain_id == HOSTED_CHAIN:
+        return HOSTED_CLOCK
     return DEVNET_CLOCK if chain_id in LOCAL_CHAINS else PUBLIC_CLOCK
 
 

@@ -153,7 +153,8 @@ async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
 def _is_dialable(node: PeerNode, address: PeerAddress) -> bool:
     """Return whether an address can belong to another peer. Loopback nodes pair only with loopback addresses."""
     same_scope = ip_address(address.host).is_loopback == ip_address(node.host).is_loopback
-    return address.peer_id != node.peer_id and is_unicast_ip(address.host) and same_scope
+    has_route = same_scope or node.admission is not None  # a host relays to all of its members
+    return address.peer_id != node.peer_id and is_unicast_ip(address.host) and has_route
 
 
 def _pack_ip(host: str) -> bytes:

@@ -78,7 +78,7 @@ def warn_if_unfunded(session: Session, address: str) -> None:
     if not session.reader.rpc.balance_of(address):
         session.note(
             f"warning: {address} has no ether for gas on this network. A wallet has a separate address on each "
-            "shared devnet, so check that its owner sees this one after joining, in: hydra-node wallet list"
+            "hosted network, so check that its owner sees this one after joining, in: hydra-node wallet list"
         )
 
 

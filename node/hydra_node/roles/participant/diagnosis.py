@@ -23,6 +23,7 @@ from hydra_node.compute.exact import devices, graph, self_test
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.p2p.address import PeerAddress, is_loopback, is_public
+from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.errors import PeerError
 from hydra_node.p2p.host import default_listen_address, parse_listen
 from hydra_node.p2p.identity import Identity
@@ -81,7 +82,7 @@ def diagnose(session: Session) -> list[Finding]:
             peers = peers or [str(address) for address in rendezvous.announced_peers(client)]
     if config.ipfs_api:
         findings.append(run_check("kubo", partial(check_kubo, config.ipfs_api)))
-    return findings + session.run(lambda _report: check_network(config.listen, peers))
+    return findings + session.run(lambda _report: check_network(config.listen, peers, session.membership()))
 
 
 def run_check(check: str, probe: Callable[[], str]) -> Finding:
@@ -180,7 +181,7 @@ def check_chain(client: ChainClient, session: Session) -> list[Finding]:
         run_check("logs", partial(requirements.check_log_ranges, client)),
         run_check("transactions", partial(requirements.check_transactions, client)),
         run_check("seeds", partial(beacon.check_relays, client)),
-        run_check("clock", lambda: check_clock(time.time() - chain_time(client.rpc))),
+        run_check("clock", lambda: _compare_clocks(client)),
         run_check("fees", lambda: check_fees(client, session.max_fee)),
         run_check("balance", lambda: check_balance(client, session.wallet_name, session.address)),
     ]
@@ -220,6 +221,12 @@ def check_balance(client: ChainClient, wallet: str, address: str) -> str:
     return found
 
 
+def _compare_clocks(client: ChainClient) -> str:
+    if client.rpc.host_key is not None:  # the check of the peers compares this machine's clock with the host's
+        return "the chain's clock stops while its host is down"
+    return check_clock(time.time() - chain_time(client.rpc))
+
+
 def check_clock(behind: float) -> str:
     """Check the local clock against the latest block, because peers reject records with skewed timestamps."""
     if abs(behind) > MAX_CLOCK_SKEW:
@@ -231,12 +238,12 @@ def check_clock(behind: float) -> str:
     return f"within {abs(behind):.0f} s of the latest block"
 
 
-async def check_network(listen: str, bootstrap: list[str]) -> list[Finding]:
+async def check_network(listen: str, bootstrap: list[str], membership: Membership | None = None) -> list[Finding]:
     """Check that the listen port is available, then check connectivity."""
     try:
         start = [PeerAddress.parse(text) for text in bootstrap]
         host, port = parse_listen(listen or default_listen_address(address.host for address in start))
-        options = PeerOptions(client_mode=True)
+        options = PeerOptions(client_mode=True, membership=membership)
         async with PeerNode.start(Identity.generate(), host, port, start, options=options) as node:
             assert node.address is not None
             port_found = Finding("port", f"{node.address.host} port {node.address.port} is available")
@@ -259,6 +266,8 @@ async def _check_peers(node: PeerNode, start: list[PeerAddress]) -> list[Finding
     if is_loopback(node.host):
         return [peers, Finding("reachable", "from this machine only; see --listen")]
     reachable = await _check_reachable(node, usable)
+    if node.admission is not None:  # a hosted network uses no UDP
+        return [peers, reachable]
     return [peers, await _check_udp(node, usable), reachable]
 
 
@@ -308,7 +317,9 @@ async def _working_relay(node: PeerNode) -> PeerAddress:
     """Return a relay through which a second node can connect to an undialable one. Raises PeerError."""
     relays = [report.at for report in node.reachability.reports if report.result.relays]
     failure = "no peer offers to relay"
-    async with PeerNode.start(Identity.generate(), options=PeerOptions(client_mode=True)) as caller:
+    membership = node.admission.membership if node.admission else None
+    options = PeerOptions(client_mode=True, membership=membership)
+    async with PeerNode.start(Identity.generate(), bootstrap=relays if membership else (), options=options) as caller:
         for relay in relays:
             try:
                 await caller.connect(relay.circuit_to(node.peer_id))

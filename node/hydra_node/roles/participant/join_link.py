@@ -1,29 +1,34 @@
-"""The link that `hydra-node invite` prints and `hydra-node join` reads: base64url of a MessagePack array.
+"""The two kinds of link that `hydra-node join` reads.
 
-It holds a deployment's parameters and no addresses, so it can name only contracts that this release's code created.
-The only endpoint that it can hold is a hosted network's, for which a wallet has a separate account.
+    hydra://join/DEPLOYMENT          a network on a public chain, as base64url of a MessagePack array
+    hydra://join/HOST:PORT/SECRETS   an invitation to a hosted network, with the host's key in base64url
+
+The first holds a deployment's parameters and no addresses, so it can name only contracts that this release's code
+created. It holds no endpoint. The second leads to a network on which a wallet has a separate account.
 """
 
 import base64
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, Self
 
 import msgspec
 
 from hydra_node.chain.contracts import plan
 from hydra_node.chain.deployment import Deployment, Origin
-from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc.greeting import INVITATION_SIZE
 from hydra_node.errors import HydraError
 from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, peer_id_of
+from hydra_node.system import release
 
 PREFIX = "hydra://join/"
 MAX_PEERS = 8
 MAX_LENGTH = 4096
-_URL = rf"\A({hosted.URL_PATTERN})?\Z"
+_INVITATION = re.compile(rf"{PREFIX}({hosted.ADDRESSES_PATTERN})/([A-Za-z0-9_-]{{64}})")
 _Wire = tuple[
-    Annotated[str, msgspec.Meta(pattern=_URL)],
+    Annotated[str, msgspec.Meta(max_length=64)],
     Annotated[int, msgspec.Meta(ge=1, le=2**53)],
     Annotated[int, msgspec.Meta(ge=0, le=2**53)],
     bytes,
@@ -40,23 +45,26 @@ class InvalidLinkError(HydraError):
 
 @dataclass(frozen=True, slots=True)
 class JoinLink:
-    """A network's deployment, bootstrap peers and hosted URL, which is empty on a public chain."""
+    """A network's deployment and bootstrap peers."""
 
-    rpc: str
     deployment: Deployment
     peers: tuple[str, ...]
 
     def encode(self) -> str:
-        """Return the link. Raises InvalidLinkError if the URL is invalid."""
-        if not re.match(_URL, self.rpc):
-            raise InvalidLinkError("invalid RPC URL for a link", expected="that of a shared devnet, or none")
+        """Return the link. Raises InvalidLinkError if the deployment has no origin."""
         origin = self.deployment.origin
         if origin is None:
             raise InvalidLinkError("the deployment file has no origin", remedy="use the file that deploying wrote")
         shortest = plan.Parameters.nearest(origin.parameters)
         overrides = {name: str(value) for name, value in shortest.overrides.items()}
         creation = (bytes.fromhex(origin.factory[2:]), origin.parameters["deployer"], shortest.profile, overrides)
-        fields = (self.rpc, self.deployment.chain_id, self.deployment.block, *creation, self.peers[:MAX_PEERS])
+        fields = (
+            self.deployment.release,
+            self.deployment.chain_id,
+            self.deployment.block,
+            *creation,
+            self.peers[:MAX_PEERS],
+        )
         return PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(fields)).decode().rstrip("=")
 
     @classmethod
@@ -66,19 +74,73 @@ class JoinLink:
             if len(text) > MAX_LENGTH or not text.startswith(PREFIX):
                 raise ValueError("wrong prefix or length")
             packed = base64.urlsafe_b64decode(text.removeprefix(PREFIX).strip() + "==")
+            _require_this_release(packed)
             fields = msgspec.msgpack.decode(packed, type=_Wire)
-            rpc, chain_id, block, factory, deployer, profile, overrides, peers = fields
-            if rpc and chain_id not in LOCAL_CHAINS:
-                # Its user would be told to send real funds to an account whose view of the chain the host controls.
-                raise ValueError("a host claims a public chain")
+            version, chain_id, block, factory, deployer, profile, overrides, peers = fields
             values = plan.Parameters(profile, **overrides).values(deployer)
             origin = Origin(factory=f"0x{factory.hex()}", parameters=values)
             addresses = plan.addresses_of(origin.factory, values)
-            deployment = Deployment(chain_id=chain_id, block=block, addresses=addresses, origin=origin)
-            return cls(rpc, deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
+            deployment = Deployment(chain_id=chain_id, block=block, addresses=addresses, origin=origin, release=version)
+            return cls(deployment, tuple(str(PeerAddress.parse(each)) for each in peers))
+        except release.OtherReleaseError:
+            raise
         except (ValueError, msgspec.DecodeError, RecursionError, HydraError):
-            raise InvalidLinkError(
-                "the link is incomplete or invalid",
-                expected=f"{PREFIX}... as printed by hydra-node invite",
-                remedy="copy all of it, and use the same release as its sender",
-            ) from None
+            raise _incomplete() from None
+
+
+@dataclass(frozen=True, slots=True)
+class InvitationLink:
+    """An invitation to a hosted network.
+
+    Attributes:
+        host_key: The host's public key.
+        secret: Admits its holder, until the invitation is used up or revoked.
+        addresses: Each HOST:PORT at which the host may answer.
+    """
+
+    host_key: bytes
+    secret: bytes = field(repr=False)
+    addresses: tuple[str, ...]
+
+    def encode(self) -> str:
+        """Return the link."""
+        secrets = base64.urlsafe_b64encode(self.host_key + self.secret).decode()
+        return f"{PREFIX}{'+'.join(self.addresses)}/{secrets}"
+
+    @classmethod
+    def parse(cls, text: str) -> Self:
+        """Parse an untrusted link. Raises InvalidLinkError, whose message does not quote it."""
+        match = _INVITATION.fullmatch(text.strip())
+        if match is None:
+            raise _incomplete()
+        addresses = tuple(match[1].split("+"))
+        secrets = base64.urlsafe_b64decode(match[2])
+        link = cls(secrets[:PUBLIC_KEY_SIZE], secrets[-INVITATION_SIZE:], addresses)
+        try:
+            for address in addresses:
+                host, port = hosted.split_address(address)
+                PeerAddress.parse(str(PeerAddress(host, port, peer_id_of(link.host_key))))
+        except (ValueError, HydraError):
+            raise _incomplete() from None
+        return link
+
+
+def parse_link(text: str) -> JoinLink | InvitationLink:
+    """Parse an untrusted link of either kind. Raises InvalidLinkError."""
+    names_a_host = ":" in text.strip().removeprefix(PREFIX)
+    return InvitationLink.parse(text) if names_a_host else JoinLink.parse(text)
+
+
+def _require_this_release(packed: bytes) -> None:
+    """Raise OtherReleaseError if a link's first field, which no release may move, names another release."""
+    match msgspec.msgpack.decode(packed):
+        case [str(version), *_] if release.series_of(version) and not release.is_compatible(version):
+            raise release.mismatch("this link's network", version)
+
+
+def _incomplete() -> InvalidLinkError:
+    return InvalidLinkError(
+        "the link is incomplete or invalid",
+        expected=f"{PREFIX}... as printed by hydra-node",
+        remedy="copy all of it",
+    )

@@ -13,15 +13,17 @@ from hydra_node.chain.contracts.deploy import Parameters, check_parameters
 from hydra_node.chain.contracts.deploy import deploy as send
 from hydra_node.chain.contracts.erc20 import read_currency
 from hydra_node.chain.contracts.verification import trusted_parties, verify
+from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.tx.sender import Sender
-from hydra_node.devnet import faucet, network_file, services
+from hydra_node.devnet import network_file
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Deployed, NetworkJoined
 from hydra_node.protocol.terms import usual_stake
-from hydra_node.roles.participant.join_link import JoinLink
+from hydra_node.roles.participant import membership
+from hydra_node.roles.participant.join_link import InvitationLink, JoinLink, parse_link
 from hydra_node.session import config as settings
 from hydra_node.session.session import Session
 from hydra_node.system import terminal
@@ -60,76 +62,110 @@ def deploy(session: Session, out: Path, profile: str | None, changed: Mapping[st
 
 
 def invite(session: Session) -> str:
-    client = session.reader
-    url: str | None = ""
     if session.host_key is not None:
-        url = session.config.rpc
-    elif not session.config.rpc:
-        url = services.proxy(session.devnet_folder).address()
-    if url is None:
+        raise HydraError("only the host can invite to this network", remedy="the host runs: hydra-node host invite")
+    client = session.reader
+    if not session.config.rpc:
         raise InvalidOptionError(
-            "this devnet is not shared", remedy="run, with this machine's address: hydra-node devnet up --share IP"
+            "a devnet serves only this machine", remedy="to host a network for others, run: hydra-node host start"
         )
-    link = JoinLink(url, client.deployment, tuple(session.bootstrap())).encode()
+    link = JoinLink(client.deployment, tuple(session.bootstrap())).encode()
     JoinLink.parse(link)  # a link that others would refuse must fail here
     return link
 
 
-def join(session: Session, link: str, rpc: str, *, replace: bool) -> NetworkJoined:
-    client = adopt(session, link, rpc, replace=replace)
-    joined = _draw_funds(client, session.wallet_name, session.address)
+def join(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> NetworkJoined:
+    client = adopt(session, link, rpc, replace=replace, name=name)
+    joined = _describe_funds(client, session.wallet_name, session.address)
     session.report(joined)
     return joined
 
 
-def adopt(session: Session, link: str, rpc: str, *, replace: bool) -> ChainClient:
+def adopt(session: Session, link: str, rpc: str, *, replace: bool, name: str = "") -> ChainClient:
     """Verify a link's network, save its settings, create the wallet if there is none, and return a connection."""
-    offered = JoinLink.parse(link)
-    wallet = session.wallet_name
-    deployment = offered.deployment
-    chain_id = offered.deployment.chain_id
-    url = _choose_endpoint(offered, rpc)
-    # Named by its content, so that no link can overwrite the file of another network.
-    file = session.networks_folder / f"{deployment.fingerprint}.json"
-    wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
-    enters_public_network = not offered.rpc and session.config.deployment != file
-    if enters_public_network:
-        wanted["wallet"] = wallet  # or the next command would sign here with the former default wallet
-    _check_settings(session, wanted, replace=replace)
-    store = session.wallets
-    is_new = not session.has_wallet
-    if is_new:
-        store.check_free(wallet)
-    chain = open_endpoint(url, deployment, session.accounts_folder)
-    verify(chain, deployment)
-    if enters_public_network and not is_new:
-        _require_unused_wallet(session, chain)
-    client = ChainClient(chain, deployment)
-    session.note(_describe_trust(client))
-    using = f"{'a new' if is_new else 'your existing'} wallet {wallet!r}"
-    session.confirm(f"Join chain {chain_id} through {chain.name} with {using}?")
-    created = store.new(wallet, session.password(is_new=True)) if is_new else None
-    deployment.save(file)
-    settings.update(wanted, session.config.home)
-    session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
-    if created is not None:
-        session.record_address(created)
-    if session.host_key is not None:
-        session.note(f"on this network only, your address is {session.address}; the wallet's file restores it too")
-    return client
-
-
-def _choose_endpoint(offered: JoinLink, rpc: str) -> str:
-    """Return the host's URL, or on a public chain the user's `rpc`. Raises InvalidOptionError."""
-    if offered.rpc and rpc:
-        raise InvalidOptionError("this network can be reached only through its host", remedy="omit --rpc")
-    if not offered.rpc and not rpc:
+    offered = parse_link(link)
+    if not session.has_wallet:
+        session.wallets.check_free(session.wallet_name)
+    if isinstance(offered, InvitationLink):
+        if rpc:
+            raise InvalidOptionError("this network can be reached only through its host", remedy="omit --rpc")
+        return _adopt_hosted(session, offered, name, replace=replace)
+    if name:
+        raise InvalidOptionError("only a hosted network knows its members by name", remedy="omit --name")
+    if not rpc:
         raise InvalidOptionError(
             f"you need your own endpoint for chain {offered.deployment.chain_id}",
             remedy="pass --rpc URL; get it from a provider and not from the link's sender, "
             "since a dishonest endpoint can make you sign away your funds",
         )
-    return offered.rpc or rpc
+    return _adopt_public(session, offered, rpc, replace=replace)
+
+
+def _adopt_public(session: Session, offered: JoinLink, url: str, *, replace: bool) -> ChainClient:
+    deployment = offered.deployment
+    file = _file_of(session, deployment)
+    wanted = {"rpc": url, "deployment": str(file), "bootstrap": " ".join(offered.peers) or None}
+    is_entering = session.config.deployment != file
+    if is_entering:
+        wanted["wallet"] = session.wallet_name  # or the next command would sign here with the former default wallet
+    _check_settings(session, wanted, replace=replace)
+    chain = open_endpoint(url, deployment, session.accounts_folder)
+    verify(chain, deployment)
+    if is_entering and session.has_wallet:
+        _require_unused_wallet(session, chain)
+    client = ChainClient(chain, deployment)
+    heading = "The contracts are this release's, and nobody else controls them. You trust:"
+    session.note("\n- ".join([heading, *trusted_parties(client)]))
+    session.confirm(f"Join chain {deployment.chain_id} through {chain.name} with {_name_wallet(session)}?")
+    if not session.has_wallet:
+        session.wallets.new(session.wallet_name, session.password(is_new=True))
+    deployment.save(file)
+    settings.update(wanted, session.config.home)
+    session.reconfigure(dataclasses.replace(session.config, rpc=url, deployment=file, bootstrap=offered.peers))
+    return client
+
+
+def _adopt_hosted(session: Session, offered: InvitationLink, name: str, *, replace: bool) -> ChainClient:
+    # A new link to the same host, as after a move, changes only the addresses.
+    is_same_host = hosted.key_in(settings.saved(session.config.home).get("rpc", "")) == offered.host_key
+    check_can_join_host(session, replace=replace or is_same_host)
+    name = membership.choose_name(name)
+    offered = membership.find_host(offered)
+    if not is_same_host:
+        session.note(membership.TRUST)
+    session.confirm(f"Join the network at {offered.addresses[0]} as {name!r}, with {_name_wallet(session)}?")
+    return enter_hosted(session, offered, name)
+
+
+def check_can_join_host(session: Session, *, replace: bool) -> None:
+    """Raise HydraError if a hosted network's settings would have no effect, or displace others without `replace`."""
+    _check_settings(session, dict.fromkeys(("rpc", "deployment", "bootstrap")), replace=replace)
+
+
+def enter_hosted(session: Session, offered: InvitationLink, name: str) -> ChainClient:
+    """Become a member of a hosted network without asking, save its settings, and return a connection."""
+    if session.has_wallet:
+        wallet = session.unlock()
+    else:
+        wallet = session.wallets.new(session.wallet_name, session.password(is_new=True))
+    session.report(Busy("waiting for the host to admit and fund you"))
+    access, client = membership.apply(offered, wallet, name)
+    file = _file_of(session, client.deployment)
+    client.deployment.save(file)
+    settings.update({"rpc": access.url, "deployment": str(file), "bootstrap": None}, session.config.home)
+    session.reconfigure(dataclasses.replace(session.config, rpc=access.url, deployment=file, bootstrap=()))
+    address = session.record_address(wallet)
+    session.note(f"on this network only, your address is {address}; the wallet's file and a link restore it")
+    return client
+
+
+def _file_of(session: Session, deployment: Deployment) -> Path:
+    """Return a path that is named by the content, so that no link can overwrite the file of another network."""
+    return session.networks_folder / f"{deployment.fingerprint}.json"
+
+
+def _name_wallet(session: Session) -> str:
+    return f"{'your existing' if session.has_wallet else 'a new'} wallet {session.wallet_name!r}"
 
 
 def _require_unused_wallet(session: Session, chain: Rpc) -> None:
@@ -148,43 +184,20 @@ def _require_unused_wallet(session: Session, chain: Rpc) -> None:
         )
 
 
-def _describe_trust(client: ChainClient) -> str:
-    heading = "The contracts are this release's, and nobody else controls them. You trust:"
-    if client.rpc.host_key is not None:
-        heading = (
-            "The host controls this network completely, and its tokens are only credits, whatever their name. "
-            "It cannot touch what your wallet holds elsewhere. If its answers are true, you also trust:"
-        )
-    return "\n- ".join([heading, *trusted_parties(client)])
-
-
-def ask_faucet(client: ChainClient, address: str) -> str:
-    """Request test funds if the chain is a devnet. Return the reason for a refusal, or an empty string."""
-    if client.deployment.chain_id in LOCAL_CHAINS:
-        try:
-            client.rpc.request(faucet.METHOD, address)
-        except RpcError as error:
-            return " ".join(error.message.split())[:300]
-    return ""
-
-
-def _draw_funds(client: ChainClient, wallet: str, address: str) -> NetworkJoined:
-    """Draw from a devnet's faucet, and return the newcomer's balances. Raises HydraError."""
+def _describe_funds(client: ChainClient, wallet: str, address: str) -> NetworkJoined:
+    """Return a newcomer's balances, and how it can go on."""
     chain_id = client.deployment.chain_id
-    refusal = ask_faucet(client, address)
     tokens = client.token.balance_of(address)
     gas = client.rpc.balance_of(address)
-    if chain_id in LOCAL_CHAINS and not (gas and (tokens or not refusal)):
-        raise HydraError(
-            f"joined chain {chain_id}, but {wallet} has no funds ({refusal or 'the faucet tries once a day'})",
-            remedy=f"ask the operator to run: hydra-node devnet fund {address}",
+    holdings = f"{wallet} ({address}) has {client.currency.format(tokens)}"
+    if client.rpc.host_key is None:
+        stake = client.currency.format(usual_stake(client), "up")
+        text = (
+            f"joined chain {chain_id}; {holdings}, and {format_coin(gas)} for gas\n"
+            f'to train: hydra-node stake-and-train --stake "{stake}" --wallet {wallet}'
         )
-    stake = client.currency.format(usual_stake(client), "up")
-    text = (
-        f"joined chain {chain_id}; {wallet} ({address}) has {client.currency.format(tokens)}, "
-        f"and {format_coin(gas)} for gas\n"
-        f'to train: hydra-node stake-and-train --stake "{stake}" --wallet {wallet}'
-    )
+    else:
+        text = f"joined; {holdings}\nto train in the background: hydra-node volunteer start"
     return NetworkJoined(text, chain_id, wallet, address, tokens, gas)
 
 

@@ -1,7 +1,7 @@
 """What protects a job's model from a false update, as its plan and its model card state it.
 
 Sampled audits make skipped work unprofitable, so they protect the pay. They miss most single lies, so only a replay of
-every step, or the sponsor's choice of trainers, protects the model.
+every step, or somebody's choice of trainers, protects the model.
 """
 
 from enum import Enum
@@ -12,21 +12,27 @@ class Assurance(Enum):
 
     REPLAYED = "replayed"
     NAMED_TRAINERS = "named trainers"
+    ADMITTED_TRAINERS = "admitted trainers"
     NONE = "none"
 
     @classmethod
-    def of(cls, *, is_fully_replayed: bool, is_closed: bool) -> "Assurance":
-        """Return what holds, given whether validators replay every step and whether the sponsor names the trainers."""
+    def of(cls, *, is_fully_replayed: bool, names_trainers: bool, is_hosted: bool) -> "Assurance":
+        """Return what holds, given whether validators replay every step, and who chooses the trainers."""
         if is_fully_replayed:
             return cls.REPLAYED
-        if is_closed:
+        if names_trainers:
             return cls.NAMED_TRAINERS
+        if is_hosted:
+            return cls.ADMITTED_TRAINERS
         return cls.NONE
 
 
 PLAN_WORDING = {
     Assurance.REPLAYED: "every step will be replayed, so you get a verified model if the committee is honest",
     Assurance.NAMED_TRAINERS: "you name the trainers, and must trust them, since not every step will be replayed",
+    Assurance.ADMITTED_TRAINERS: (
+        "the host admits the trainers, and you must trust them, since not every step will be replayed"
+    ),
     Assurance.NONE: (
         "anyone can train and not every step will be replayed, so a stranger can poison the model. "
         "To prevent false updates, name each --trainer or pass --audit-rate 1"
@@ -40,6 +46,10 @@ CARD_WORDING = {
     Assurance.NAMED_TRAINERS: (
         "**The sponsor named the trainers.** Nothing shows that every step was replayed, so the model is as "
         "trustworthy as they are, and as anybody to whom they passed work."
+    ),
+    Assurance.ADMITTED_TRAINERS: (
+        "**A host admitted the trainers.** Nothing shows that every step was replayed, so the model is as "
+        "trustworthy as that host and the members of its network."
     ),
     Assurance.NONE: (
         "**Anyone could train this model.** Nothing shows that every step was replayed, so it may contain a "

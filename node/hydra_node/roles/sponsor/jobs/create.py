@@ -8,7 +8,7 @@ from pathlib import Path
 
 from hydra_node.chain.amounts import Currency
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.finality import LOCAL_CHAINS
+from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, job_title
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
@@ -136,7 +136,9 @@ def _plan(
     make_plan = partial(plan, default_links="home")
     if chain is not None:
         make_plan = partial(make_plan, ceiling_bytes=chain.escrow.limits().max_memory_bytes or math.inf)
-        if chain.deployment.chain_id in LOCAL_CHAINS:
+        if chain.deployment.chain_id == HOSTED_CHAIN:
+            make_plan = partial(make_plan, is_hosted=True)
+        elif chain.deployment.chain_id in LOCAL_CHAINS:
             make_plan = partial(make_plan, default_links="lan")
 
     async def work(report: Listener) -> JobPlan:

@@ -37,7 +37,7 @@ class Links(NamedTuple):
         kind: Where the trainers are.
         local_steps: Optimizer steps per all-reduce, if the sponsor has chosen them; 1 is synchronous.
         max_lr: How far local steps may raise the learning rate.
-        is_closed: Whether the sponsor names the trainers. Only then are local steps chosen without being asked for.
+        is_closed: Whether the sponsor names the trainers, or a host admits them. Only then are local steps a default.
         options: The sponsor's choices, which are never changed.
     """
 

@@ -39,7 +39,8 @@ class JobPlan(NamedTuple):
         spec: The complete spec.
         alternative: For comparing times, the job with local steps if `spec` has none, and the reverse.
         links: The trainers' network, for which the job was planned.
-        trainers: The addresses of the only trainers that may join. Empty for an open job.
+        trainers: The addresses of the only trainers that may join. Empty if the sponsor names none.
+        is_hosted: Whether the job was planned for a network that admits only the members of a host.
         check: The result of comparing the program's gradient with PyTorch's.
         train: Number of training samples, without their repeats.
         validation: Number of validation samples.
@@ -58,6 +59,7 @@ class JobPlan(NamedTuple):
     alternative: TrainingSpec | None
     links: LinkKind
     trainers: list[str]
+    is_hosted: bool
     check: GradientCheck
     train: int
     validation: int
@@ -81,6 +83,7 @@ def plan(
     *,
     publishes: bool = True,
     default_links: LinkKind = "lan",
+    is_hosted: bool = False,
     ceiling_bytes: float = math.inf,
 ) -> JobPlan:
     """Turn a request into a program, samples and a spec, and measure what training takes. Blocking.
@@ -92,6 +95,7 @@ def plan(
         report: Receives progress, decisions and changes to the data.
         publishes: Whether the data will leave this machine. Only then is personal data in it an error.
         default_links: The trainers' network, unless the request states it.
+        is_hosted: Whether the network admits only the members of a host.
         ceiling_bytes: The most memory that the network allows a job to need.
 
     Raises:
@@ -138,7 +142,9 @@ def plan(
     software = ", ".join(f"{package} {version(package)}" for package in ("hydra-node", "torch", "transformers"))
     provenance = {**draft.provenance, "title": request.title, "software": software, "balanced_by": options.balance_by}
     local_steps = request.local_steps or (1 if options.browsers else None)
-    links = Links(request.links or default_links, local_steps, draft.max_lr, bool(inputs.trainers), options)
+    links = Links(
+        request.links or default_links, local_steps, draft.max_lr, is_hosted or bool(inputs.trainers), options
+    )
 
     with filesystem.scratch_folder("hydra-", filesystem.folder_on_disk()) as folder:
         # 2. Trace the model into a program, compare that with PyTorch, and store it.
@@ -183,6 +189,7 @@ def plan(
             alternative=TrainingSpec.make(**alternative.to_dict() | parts) if alternative else None,
             links=links.kind,
             trainers=inputs.trainers,
+            is_hosted=is_hosted,
             check=check,
             train=len(samples) - len(validation),
             validation=len(validation),

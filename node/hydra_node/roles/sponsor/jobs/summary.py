@@ -49,7 +49,9 @@ def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
     lines = _describe_training(plan, "all rows become public")
     lines |= _describe_swarm(plan, needs, seated_needs_of(plan.spec), _describe_alternative(plan, seated_needs_of))
     lines["cost"] = f"unknown, like any time spent waiting for audits; {remedy}"
-    return _show(plan, lines | describe_trust(plan.spec, plan.trainers), report, **needs._asdict())
+    return _show(
+        plan, lines | describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted), report, **needs._asdict()
+    )
 
 
 def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: Quote, report: Listener) -> Plan:
@@ -68,7 +70,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
         )
     return _show(
         plan,
-        lines | describe_trust(plan.spec, plan.trainers),
+        lines | describe_trust(plan.spec, plan.trainers, is_hosted=plan.is_hosted),
         report,
         rate_wei=price.terms.rate_per_sample,
         cost_wei=price.cost,
@@ -233,7 +235,7 @@ def _describe_alternative(plan: JobPlan, needs_of: Callable[[TrainingSpec], Reso
     except HydraError as error:
         return f"{mode} ({option}) would need other terms: {error.what}"
     text = f"about {_describe_duration(plan, needs)} for {pluralize(other.seats, 'trainer')} with {mode}: pass {option}"
-    if other.local and _assurance(other, plan.trainers) is Assurance.NONE:
+    if other.local and _assurance(other, plan.trainers, is_hosted=plan.is_hosted) is Assurance.NONE:
         text += " if you accept that a single false update can then plant a backdoor, or name each --trainer"
     return text
 
@@ -271,13 +273,13 @@ def _describe_checking(spec: TrainingSpec, price: Quote) -> str:
     return f"{text}, so they may decline. {advice}"
 
 
-def _assurance(spec: TrainingSpec, trainers: Sequence[str]) -> Assurance:
-    return Assurance.of(is_fully_replayed=spec.audit_rate == 1, is_closed=bool(trainers))
+def _assurance(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool) -> Assurance:
+    return Assurance.of(is_fully_replayed=spec.audit_rate == 1, names_trainers=bool(trainers), is_hosted=is_hosted)
 
 
-def describe_trust(spec: TrainingSpec, trainers: Sequence[str]) -> dict[str, str]:
+def describe_trust(spec: TrainingSpec, trainers: Sequence[str], *, is_hosted: bool = False) -> dict[str, str]:
     """Return the lines of a plan that say what protects the model, given the addresses of any named `trainers`."""
-    assurance = _assurance(spec, trainers)
+    assurance = _assurance(spec, trainers, is_hosted=is_hosted)
     lines = {"trust": PLAN_WORDING[assurance]}
     if trainers:
         lines["trainers"] = "only " + ", ".join(trainers)

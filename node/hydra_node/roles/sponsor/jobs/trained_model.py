@@ -168,7 +168,8 @@ def _with_audit(client: ChainClient, ipfs: IpfsClient, job_id: int, trained: Tra
     for warning in warnings:
         _log.warning("job %d: %s", job_id, warning)
     (opened,) = history.find(TrainingOpened, job_id=job_id)
-    assurance = Assurance.of(is_fully_replayed=is_replayed, is_closed=bool(opened.trainers))
+    is_hosted = client.rpc.host_key is not None
+    assurance = Assurance.of(is_fully_replayed=is_replayed, names_trainers=bool(opened.trainers), is_hosted=is_hosted)
     return trained._replace(warnings=warnings, certifications=head.certifications, assurance=assurance)
 
 

@@ -1,0 +1,192 @@
+"""A member's connections to the chain of a hosted network: TLS to the host's key, a greeting, and then JSON-RPC.
+
+There is no certificate authority, since the link names the key. A signed challenge would not do: an impostor could have
+the true host sign it, and then answer everything else itself. TLS ties the proof to the connection, so whoever forwards
+it can neither read nor change a request or an answer.
+"""
+
+import contextlib
+import selectors
+import socket
+import ssl
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass
+from http import HTTPStatus
+
+import msgspec
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+from hydra_node.chain.rpc import greeting
+from hydra_node.chain.rpc.errors import NoResponseError
+from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, NotAMemberError
+from hydra_node.chain.rpc.hosted import HostAccess, split_address
+from hydra_node.chain.rpc.transport import IDLE_CONNECTIONS, MAX_RESPONSE_BYTES, MIN_BYTES_PER_SECOND, RpcEndpoint
+
+MAX_IDLE_SECONDS = 30.0
+"""An older connection is not used again, since a router may have forgotten it without telling either side."""
+_READ_BYTES = 2**16
+
+
+@dataclass(frozen=True, slots=True)
+class Visit:
+    """A connection on which the host at `address` has answered a greeting."""
+
+    address: str
+    reply: GreetingReply
+    connection: ssl.SSLSocket
+
+
+def visit(access: HostAccess, timeout: float, application: Application | None = None) -> Visit:
+    """Greet the host at the first of its addresses that answers within `timeout` seconds. Raises NoResponseError."""
+    failures = {}
+    for address in access.addresses:
+        try:
+            with contextlib.ExitStack() as on_failure:
+                connection = on_failure.enter_context(_connect(address, access.host_key, timeout))
+                message = msgspec.json.encode(Greeting(access.secret, application))
+                answer = _exchange(connection, message, timeout, greeting.MAX_GREETING_BYTES)
+                reply = msgspec.json.decode(answer, type=GreetingReply)
+                on_failure.pop_all()
+                return Visit(address, reply, connection)
+        except (OSError, ValueError, RecursionError, msgspec.DecodeError) as error:
+            failures[address] = error
+    reasons = "; ".join(f"{address}: {_describe(error)}" for address, error in failures.items())
+    timed_out = any(isinstance(error, TimeoutError) for error in failures.values())
+    raise NoResponseError(reasons, arrived=False, timed_out=timed_out)
+
+
+def with_first(addresses: Sequence[str], first: str) -> tuple[str, ...]:
+    """Return the addresses with the one that has worked in front."""
+    return tuple(dict.fromkeys([first, *addresses]))
+
+
+class HostEndpoint(RpcEndpoint):
+    """The chain of a hosted network. Its requests also raise NotAMemberError."""
+
+    def __init__(self, access: HostAccess) -> None:
+        super().__init__(f"the host {access.addresses[0]}")
+        self._access = access
+        self._idle: deque[tuple[ssl.SSLSocket, float]] = deque()  # with the time of the last use, latest last
+        self._lock = threading.Lock()
+        weakref.finalize(self, _close_all, self._idle)
+
+    def _post(self, body: str, timeout: float) -> tuple[int, bytes]:
+        connection = self._take_idle() or self._open(timeout)
+        try:
+            response = _exchange(connection, body.encode(), timeout, MAX_RESPONSE_BYTES)
+        except BaseException as error:
+            connection.close()  # a late response would be taken for that of the next request
+            if isinstance(error, OSError):
+                raise NoResponseError(_describe(error), timed_out=isinstance(error, TimeoutError)) from None
+            raise
+        with self._lock:
+            self._idle.append((connection, time.monotonic()))
+            if len(self._idle) > IDLE_CONNECTIONS:
+                oldest, _ = self._idle.popleft()
+                oldest.close()
+        return HTTPStatus.OK, response
+
+    def _take_idle(self) -> ssl.SSLSocket | None:
+        with self._lock:
+            while self._idle:
+                connection, used_at = self._idle.pop()
+                if time.monotonic() - used_at < MAX_IDLE_SECONDS and not _has_ended(connection):
+                    return connection
+                connection.close()
+        return None
+
+    def _open(self, timeout: float) -> ssl.SSLSocket:
+        access = self._access
+        opened = visit(access, timeout)
+        if opened.reply.refusal is not None:
+            opened.connection.close()
+            raise NotAMemberError(opened.reply.refusal)
+        self._access = HostAccess(access.host_key, access.secret, with_first(access.addresses, opened.address))
+        return opened.connection
+
+
+class _WrongHostError(OSError):
+    """The server is not the link's host."""
+
+
+def _connect(address: str, host_key: bytes, timeout: float) -> ssl.SSLSocket:
+    """Open TLS to a server, and return once it has proven that it holds `host_key`. Raises OSError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    context.set_alpn_protocols([greeting.PROTOCOL])
+    host, port = split_address(address)
+    if not 0 < port < 2**16:
+        raise ValueError("invalid port")
+    with socket.create_connection((host, port), timeout) as plain:
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection = context.wrap_socket(plain)
+    if _key_of(connection) != Ed25519PublicKey.from_public_bytes(host_key):
+        connection.close()
+        raise _WrongHostError
+    return connection
+
+
+def _key_of(connection: ssl.SSLSocket) -> object:
+    try:
+        return x509.load_der_x509_certificate(connection.getpeercert(binary_form=True) or b"").public_key()
+    except Exception:  # noqa: BLE001  the library's errors for malformed input have no common base class
+        return None
+
+
+def _exchange(connection: ssl.SSLSocket, message: bytes, timeout: float, max_bytes: int) -> bytes:
+    """Send a message and return the response. Large ones get more time, but not one that trickles. Raises OSError."""
+    timeout += len(message) / MIN_BYTES_PER_SECOND
+    deadline = time.monotonic() + timeout
+    connection.settimeout(timeout)
+    connection.sendall(greeting.frame(message))
+    length = int.from_bytes(_receive(connection, greeting.LENGTH_SIZE, deadline))
+    if length > max_bytes:
+        raise ConnectionAbortedError(f"the response exceeds {max_bytes} bytes")
+    return _receive(connection, length, deadline)
+
+
+def _receive(connection: ssl.SSLSocket, size: int, deadline: float) -> bytes:
+    received = bytearray()
+    while len(received) < size:
+        if time.monotonic() > deadline + len(received) / MIN_BYTES_PER_SECOND:
+            raise TimeoutError
+        chunk = connection.recv(min(size - len(received), _READ_BYTES))
+        if not chunk:
+            raise ConnectionResetError
+        received += chunk
+    return bytes(received)
+
+
+def _has_ended(connection: ssl.SSLSocket) -> bool:
+    """Return whether the host has closed an idle connection. It sends nothing else without being asked."""
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection, selectors.EVENT_READ)
+        return bool(selector.select(timeout=0))
+
+
+def _close_all(idle: deque[tuple[ssl.SSLSocket, float]]) -> None:
+    for connection, _ in idle:
+        connection.close()
+
+
+def _describe(error: Exception) -> str:
+    match error:
+        case _WrongHostError():
+            return "the server did not prove that it has the key in the network's link"
+        case TimeoutError():
+            return "timeout"
+        case ConnectionRefusedError():
+            return "connection refused"
+        case socket.gaierror():
+            return "the name cannot be resolved"
+        case OSError():
+            return error.strerror or str(error) or "connection lost"
+        case _:
+            return "no valid answer"

@@ -1,0 +1,87 @@
+"""The first two messages between a member and its host, before any request. Later releases must still read them.
+
+    member -> host   Greeting(secret, and an application if it is not a member yet)
+    host -> member   GreetingReply(the host's release, and a refusal if any)
+
+A refusal is a code and not a text, so that a hostile host cannot tell a user which command to run.
+"""
+
+from enum import StrEnum, auto
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from hydra_node.errors import HydraError
+
+PROTOCOL = "hydra-chain/1"
+"""The ALPN name by which the host tells this connection from a peer's, on the same port."""
+LENGTH_SIZE = 4
+MAX_GREETING_BYTES = 2048
+MAX_NAME_LENGTH = 32
+INVITATION_SIZE = 16
+WELCOME = "hydra_welcome"
+"""The JSON-RPC method that funds a new member, and returns the network's deployment."""
+
+
+class Application(msgspec.Struct, frozen=True):
+    """A request to become a member.
+
+    Attributes:
+        invitation: The secret in the host's link.
+        name: What the host should call the member.
+        signature: The account's signature of `statement`, from which the host learns the account.
+    """
+
+    invitation: Annotated[bytes, Meta(max_length=INVITATION_SIZE)]
+    name: Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
+    signature: Annotated[bytes, Meta(min_length=65, max_length=65)]
+
+
+class Greeting(msgspec.Struct, frozen=True):
+    secret: Annotated[bytes, Meta(min_length=32, max_length=32)]
+    application: Application | None = None
+
+
+class Refusal(StrEnum):
+    """Why a host does not admit a caller."""
+
+    NOT_A_MEMBER = auto()
+    REMOVED = auto()
+    INVALID_INVITATION = auto()
+    USED_INVITATION = auto()
+    FULL = auto()
+
+
+class GreetingReply(msgspec.Struct, frozen=True):
+    release: Annotated[str, Meta(max_length=64)]
+    refusal: Refusal | None = None
+
+
+_ASK_AGAIN = "ask the host for a new link, and run: hydra-node join LINK"
+_WORDING = {
+    Refusal.NOT_A_MEMBER: ("the host does not know this member", _ASK_AGAIN),
+    Refusal.REMOVED: ("the host has removed you from its network", "to stop this computer's work: hydra-node leave"),
+    Refusal.INVALID_INVITATION: ("the host has revoked this invitation, or never made it", _ASK_AGAIN),
+    Refusal.USED_INVITATION: ("this invitation is used up", _ASK_AGAIN),
+    Refusal.FULL: ("this network has the most members that it can have", "ask the host to remove one"),
+}
+
+
+class NotAMemberError(HydraError):
+    """A hosted network does not admit this machine. Trying again cannot help."""
+
+    def __init__(self, refusal: Refusal) -> None:
+        what, remedy = _WORDING[refusal]
+        super().__init__(what, remedy=remedy)
+        self.refusal = refusal
+
+
+def statement(member_key: bytes) -> bytes:
+    """Return what an account signs to say that the member with this public key acts for it."""
+    return b"hydra-member/1:" + member_key
+
+
+def frame(message: bytes) -> bytes:
+    """Return a message with its length in front, as all messages of the connection are sent."""
+    return len(message).to_bytes(LENGTH_SIZE) + message

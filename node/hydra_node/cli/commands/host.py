@@ -1,0 +1,163 @@
+"""`hydra-node host`: host a network for a group."""
+
+from dataclasses import asdict, astuple, fields
+from pathlib import Path
+from typing import Annotated, Any
+
+import segno
+import typer
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.cli.console.flags import FlagsOf
+from hydra_node.cli.console.output import Output
+from hydra_node.client.client import Client
+from hydra_node.errors import InvalidOptionError
+from hydra_node.hosting.folder import HostOptions
+from hydra_node.hosting.network import (
+    DEFAULT_CREDITS,
+    DEFAULT_USES,
+    HostedNetwork,
+    HostStatus,
+    InvitationLinks,
+    MemberStatus,
+)
+from hydra_node.system.terminal import pluralize
+
+
+def start(
+    options: Annotated[dict[str, Any], FlagsOf(HostOptions)],
+    restore: Annotated[Path | None, typer.Option(help="Start from a file that `host backup` has written.")] = None,
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Host a network, and print a link for computers and a QR code for phones.
+
+    It has a chain, a validator, a relay and a page for phones, and admits only those whom you invite. It runs in the
+    background, starts again after a reboot, and remembers its options. Your own wallet becomes its first member.
+
+    Example: hydra-node host start
+    """
+    found = HostedNetwork(client).start(restore=restore, **options)
+    _show_status(output, found)
+    usable = [each for each in found.invitations if each.uses_left]
+    if usable:
+        _show_invitation(output, usable[-1])
+    else:
+        output.note("no invitation is open; for a new link, run: hydra-node host invite")
+
+
+def stop(client: Client, output: Output) -> None:
+    """Stop the network, and no longer start it after a reboot.
+
+    Its clock stops too, so no job misses a deadline.
+
+    Example: hydra-node host stop
+    """
+    stopped = HostedNetwork(client).stop()
+    text = "stopped; to resume: hydra-node host start" if stopped else "nothing was running"
+    output.event("host_stopped", text, stopped=stopped)
+
+
+def status(client: Client, output: Output) -> None:
+    """Show whether the host can be reached, who is online, and what each member has contributed.
+
+    Example: hydra-node host status
+    """
+    network = HostedNetwork(client)
+    found = network.status()
+    _show_status(output, found)
+    columns = [field.name for field in fields(MemberStatus)]
+    output.table("members", columns, [astuple(each) for each in network.members()], "", HYDRA_TOKEN)
+    rows = [(each.number, each.uses_left) for each in found.invitations]
+    output.table("invitations", ("invitation", "uses_left"), rows, "no invitation is open")
+
+
+def invite(
+    uses: Annotated[int, typer.Option(help="How many computers may join with the link.")] = DEFAULT_USES,
+    credits: Annotated[str, typer.Option(help="Tokens for each of them.")] = str(DEFAULT_CREDITS),  # noqa: A002
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Print a new link for computers, and a QR code for phones.
+
+    Example: hydra-node host invite --uses 30
+    """
+    _show_invitation(output, HostedNetwork(client).invite(uses, credits))
+
+
+def grant(
+    member: Annotated[str, typer.Argument(help="A member's name or address.")],
+    amount: Annotated[str, typer.Argument(help="Amount of tokens.")],
+    client: Client,
+    output: Output,
+) -> None:
+    """Give credits to a member.
+
+    Example: hydra-node host grant ann 5000
+    """
+    wei = HostedNetwork(client).grant(member, amount)
+    output.event("granted", f"{HYDRA_TOKEN.format(wei, 'exact')} granted to {member}", member=member, amount_wei=wei)
+
+
+def remove(
+    member: Annotated[str, typer.Argument(help="A member's name or address.")] = "",
+    invitation: Annotated[int | None, typer.Option(help="Only revoke this invitation; its members stay.")] = None,
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Remove a member, or revoke an invitation.
+
+    Removing a member also revokes its invitation. Others who have joined with it stay, but phones need a new link.
+
+    Example: hydra-node host remove eve
+    """
+    if bool(member) == (invitation is not None):
+        raise InvalidOptionError("name either a member or an --invitation", remedy="see: hydra-node host status")
+    network = HostedNetwork(client)
+    text = "revoked invitation"
+    if invitation is None:
+        invitation = network.remove(member)
+        text = f"removed {member}, and {text}"
+    else:
+        network.revoke(invitation)
+    text += f" {invitation}; newcomers and phones need a new link from: hydra-node host invite"
+    output.event("removed", text, member=member, invitation=invitation)
+
+
+def backup(file: Annotated[Path, typer.Argument(help="File to create.")], client: Client, output: Output) -> None:
+    """Save the whole network in one file, to restore it or to move it.
+
+    The host stops meanwhile, which costs nobody a deadline. To move it, run `host stop` first.
+
+    Example: hydra-node host backup network.zip
+    """
+    HostedNetwork(client).backup(file)
+    text = (
+        f"saved {file}. Keep it secret: it holds the host's keys and all data. Copy your own wallet's file separately\n"
+        f"to restore it: hydra-node host start --restore {file.name}"
+    )
+    output.event("backup", text, file=file)
+
+
+def _show_status(output: Output, found: HostStatus) -> None:
+    lines = [f"hosting at {', '.join(found.addresses)}", f"reachable from: {found.reachable_from}"]
+    lines += [f"warning: {problem}" for problem in found.problems]
+    details = {name: value for name, value in asdict(found).items() if name != "invitations"}
+    output.event("hosting", "\n".join([*lines, f"log: {found.log}"]), **details)
+
+
+def _show_invitation(output: Output, invitation: InvitationLinks) -> None:
+    text = (
+        f"\nInvitation {invitation.number} admits {pluralize(invitation.uses_left, 'computer')}. "
+        "Send it only to your group, where each runs:\n\n"
+        f"    hydra-node volunteer start {invitation.link}\n\n"
+        f"Phones open {invitation.page_link}"
+    )
+    if not invitation.page_link.startswith("https:"):
+        text += "\nThat page is not encrypted, and no router forwards it. For phones elsewhere, see --public-url."
+    output.event("invitation", text, **asdict(invitation))
+    if not output.as_json:
+        segno.make_qr(invitation.page_link).terminal(compact=True)

@@ -1,0 +1,141 @@
+"""The connections on which members reach a hosted chain; `chain.rpc.channel` is their other end.
+
+They arrive at the port of the host's peer. A caller that is not admitted by its first message is disconnected, so an
+outsider can make the host do no more than a handshake.
+"""
+
+import asyncio
+import logging
+import math
+import time
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+import msgspec
+
+from hydra_node.chain.rpc import greeting
+from hydra_node.chain.rpc.channel import MAX_IDLE_SECONDS
+from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, Refusal
+from hydra_node.devnet import jsonrpc
+from hydra_node.hosting.member_api import Methods, TimeBudget
+from hydra_node.p2p.errors import HandshakeFailedError, NotAdmittedError
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.tasks import TaskOwner
+from hydra_node.p2p.transport.handshake import TlsStream
+from hydra_node.system import release
+
+log = logging.getLogger(__name__)
+
+MAX_CONNECTIONS = 48
+"""For each member. A further one replaces the oldest."""
+IDLE_SECONDS = 2 * MAX_IDLE_SECONDS
+SEND_SECONDS = 600.0
+
+
+@dataclass(slots=True)
+class Caller:
+    """What all connections of one member share.
+
+    Attributes:
+        is_trusted: Whether the host runs it. Its requests then neither take turns nor use up a `budget`.
+        heard_at: The monotonic time of its latest request.
+    """
+
+    is_trusted: bool
+    methods: Methods = field(default_factory=dict)
+    heard_at: float = -math.inf
+    budget: TimeBudget = field(default_factory=TimeBudget)
+    turn: asyncio.Lock = field(default_factory=asyncio.Lock)
+    connections: list[asyncio.Task[None]] = field(default_factory=list)
+
+
+Admit = Callable[[bytes, Application | None], Refusal | None]
+"""Decides about the caller with a public key, and records it as a member if its application is valid."""
+
+
+class ChainEndpoint:
+    """Serves the callers that `admit` lets in. `new_caller` says what the member with a public key may ask."""
+
+    def __init__(self, admit: Admit, new_caller: Callable[[bytes], Caller]) -> None:
+        self.callers: dict[bytes, Caller] = {}
+        self._admit = admit
+        self._new_caller = new_caller
+        self._tasks = TaskOwner()
+
+    async def authenticate(self, stream: TlsStream) -> None:
+        """Answer a greeting, and serve the stream if it is a member's. Raises PeerError or OSError otherwise."""
+        try:
+            hello = msgspec.json.decode(await _read(stream, greeting.MAX_GREETING_BYTES), type=Greeting)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError, EOFError) as error:
+            raise HandshakeFailedError("the greeting is malformed") from error
+        key = Identity.from_seed(hello.secret).public_key
+        refusal = self._admit(key, hello.application)
+        _write(stream, msgspec.json.encode(GreetingReply(release.current(), refusal)))
+        if refusal is not None:
+            stream.writer.close()
+            await stream.writer.wait_closed()
+            raise NotAdmittedError(refusal)
+
+        if key not in self.callers:
+            self.callers[key] = self._new_caller(key)
+        caller = self.callers[key]
+        caller.connections = [task for task in caller.connections if not task.done()]
+        if len(caller.connections) >= MAX_CONNECTIONS and not caller.is_trusted:
+            caller.connections.pop(0).cancel()
+        serving = self._tasks.start(self._serve(stream, caller))
+        serving.add_done_callback(lambda _: stream.abort())
+        caller.connections.append(serving)
+
+    def disconnect_all_but(self, keys: Collection[bytes]) -> None:
+        """Close the connections of the callers that are no longer members."""
+        for key in self.callers.keys() - set(keys):
+            for task in self.callers.pop(key).connections:
+                task.cancel()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def _serve(self, stream: TlsStream, caller: Caller) -> None:
+        try:
+            while True:
+                async with asyncio.timeout(IDLE_SECONDS):
+                    request = await _read(stream, jsonrpc.MAX_BODY_BYTES)
+                caller.heard_at = time.monotonic()
+                if caller.is_trusted:
+                    response = await jsonrpc.respond(caller.methods, request)
+                else:
+                    response = await _respond_in_turn(caller, request)
+                _write(stream, response)
+                async with asyncio.timeout(SEND_SECONDS):
+                    await stream.writer.drain()
+        except (OSError, EOFError) as error:
+            log.debug("a member's connection has ended: %r", error)
+
+
+async def _respond_in_turn(caller: Caller, request: bytes) -> bytes:
+    """Answer one request of a member at a time, and only within its budget, so that a flood delays mainly itself."""
+    async with caller.turn:
+        if delay := caller.budget.delay(time.monotonic()):
+            await asyncio.sleep(delay)
+        began = time.monotonic()
+        responding = asyncio.create_task(jsonrpc.respond(caller.methods, request))
+        try:
+            return await asyncio.shield(responding)
+        finally:
+            # A thread cannot be canceled. If the turn ended with the connection, reconnecting would start more of them.
+            await asyncio.wait([responding])
+            caller.budget.charge(time.monotonic() - began, time.monotonic())
+
+
+async def _read(stream: TlsStream, max_bytes: int) -> bytes:
+    """Receive one message. Raises EOFError, also if it is too long, or OSError."""
+    length = int.from_bytes(await stream.reader.readexactly(greeting.LENGTH_SIZE))
+    if length > max_bytes:
+        raise EOFError(f"a message has {length} bytes")
+    return await stream.reader.readexactly(length)
+
+
+def _write(stream: TlsStream, message: bytes) -> None:
+    if stream.writer.is_closing():
+        raise ConnectionResetError
+    stream.writer.write(greeting.frame(message))

@@ -1,0 +1,124 @@
+"""The folder with all that a hosted network consists of. A copy of it is a complete backup.
+
+host.key          the host's peer key, from which its other keys and all members' accounts are derived
+settings.json     its `HostOptions`
+members.json      members and invitations
+chain/            the chain's database
+deployment.json   the contracts' addresses
+validator/ page/  the homes of the services
+run/              logs, locks and the record of the process, which no backup needs
+"""
+
+import hmac
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+from msgspec import Meta
+
+from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.p2p.address import is_name, is_unicast_ip
+from hydra_node.p2p.identity import Identity
+from hydra_node.system.filesystem import private_directory, read_shared, write_private
+from hydra_node.system.options import COMMON, Flag, Options
+
+LOOPBACK = "127.0.0.1"
+
+
+@dataclass(frozen=True, kw_only=True)
+class HostOptions(Options):
+    """Where a hosted network serves. It remembers them."""
+
+    address: Annotated[str, COMMON] = "auto"
+    """DNS name or IP address at which members reach this machine. Default: "auto", which asks the router."""
+    port: Annotated[int, Meta(ge=1, le=65535), COMMON] = 8470
+    """The one TCP port that members must be able to reach."""
+    page_port: Annotated[int, Meta(ge=1, le=65535), COMMON] = 8480
+    """Port of the page for phones."""
+    public_url: Annotated[str, COMMON] = "none"
+    """HTTPS URL of a proxy on this machine that forwards to the page. Default: "none"."""
+    at_boot: Annotated[bool, Flag("--at-boot/--not-at-boot", common=True)] = True
+    """Start again after a reboot. At first, it does."""
+
+    def _validate(self) -> None:
+        if not (is_name(self.address.lower()) or is_unicast_ip(self.address)):
+            expected = "a DNS name or an IP address, without a port"
+            raise InvalidOptionError(f"invalid --address {self.address[:80]!r}", expected=expected)
+        if self.port == self.page_port:
+            raise InvalidOptionError("--port and --page-port are the same", remedy="change one of them")
+        if self.proxy_url and not self.proxy_url.startswith("https://"):
+            raise InvalidOptionError("invalid --public-url", expected="a URL such as https://hydra.example.org")
+
+    @property
+    def given_host(self) -> str:
+        """The `address`, or "" if it is to be found out."""
+        return "" if self.address == "auto" else self.address.lower()
+
+    @property
+    def proxy_url(self) -> str:
+        """The `public_url`, or "" if there is no proxy."""
+        return "" if self.public_url == "none" else self.public_url
+
+
+@dataclass(frozen=True, slots=True)
+class HostFolder:
+    """The files of the network that is hosted in `path`."""
+
+    path: Path
+
+    @property
+    def key_file(self) -> Path:
+        return self.path / "host.key"
+
+    @property
+    def members_file(self) -> Path:
+        return self.path / "members.json"
+
+    @property
+    def deployment_file(self) -> Path:
+        return self.path / "deployment.json"
+
+    @property
+    def run_folder(self) -> Path:
+        return self.path / "run"
+
+    @property
+    def record_file(self) -> Path:
+        return self.run_folder / "process.json"
+
+    @property
+    def log_file(self) -> Path:
+        return self.run_folder / "host.log"
+
+    def exists(self) -> bool:
+        return self.key_file.exists() or self.deployment_file.exists()
+
+    def identity(self) -> Identity:
+        """Return the host's key. Raises IdentityFileUnusableError."""
+        return Identity.load(self.key_file)
+
+    def secret(self, purpose: str) -> bytes:
+        """Return 32 secret bytes that follow from the host's key, so that this one file restores all of them."""
+        return hmac.digest(self.identity().private_key().private_bytes_raw(), purpose.encode(), "sha256")
+
+    def access(self, purpose: str) -> HostAccess:
+        """Return how the operator, or a service, reaches the network from this machine."""
+        address = hosted.join_address(LOOPBACK, self.options().port)
+        return HostAccess(self.identity().public_key, self.secret(f"member/{purpose}"), (address,))
+
+    def options(self) -> HostOptions:
+        """Return the saved options, or the defaults. Raises HydraError if their file is damaged."""
+        file = self.path / "settings.json"
+        try:
+            return msgspec.json.decode(read_shared(file), type=HostOptions)
+        except FileNotFoundError:
+            return HostOptions()
+        except (msgspec.DecodeError, RecursionError) as error:
+            remedy = "delete it, and give your options again to: hydra-node host start"
+            raise HydraError(f"{file} is corrupt ({error})", remedy=remedy) from None
+
+    def save_options(self, options: HostOptions) -> None:
+        write_private(private_directory(self.path) / "settings.json", msgspec.json.encode(options))

@@ -1,0 +1,165 @@
+"""A hosted network's members and invitations. Each change is a pure function that returns a new book."""
+
+import hmac
+from enum import StrEnum, auto
+from pathlib import Path
+from typing import Self
+
+import msgspec
+from msgspec.structs import replace
+
+from hydra_node.chain.rpc.greeting import Refusal
+from hydra_node.errors import HydraError
+from hydra_node.p2p.admission import MAX_MEMBERS
+from hydra_node.system.filesystem import read_shared, write_private
+
+
+class HostService(StrEnum):
+    """The members that the host runs itself. Their names are reserved."""
+
+    VALIDATOR = auto()
+    PAGE = auto()
+
+
+class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
+    """One wallet that the host has admitted.
+
+    Attributes:
+        name: Unique in the network.
+        key: The public key that admits the wallet's machines.
+        account: The wallet's address on this network.
+        welcome_wei: The credits with which it starts.
+        invitation: The number of the invitation that it has used, or 0 for a `HostService`.
+    """
+
+    name: str
+    key: bytes
+    account: str
+    welcome_wei: int
+    invitation: int = 0
+    is_removed: bool = False
+
+    @property
+    def is_service(self) -> bool:
+        return not self.invitation
+
+
+class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
+    """A secret that admits `uses_left` more wallets, each with `welcome_wei`, and any number of phones."""
+
+    number: int
+    secret: bytes
+    uses_left: int
+    welcome_wei: int
+    is_revoked: bool = False
+
+    @property
+    def page_pass(self) -> str:
+        """What admits a phone to the page. It may travel without TLS, so it must not reveal the secret."""
+        return hmac.digest(self.secret, b"page", "sha256")[:16].hex()
+
+
+class MemberBook(msgspec.Struct, frozen=True):
+    """All members, also removed ones, and all invitations, each in the order of their arrival."""
+
+    members: tuple[GroupMember, ...] = ()
+    invitations: tuple[HostInvitation, ...] = ()
+
+    @classmethod
+    def load(cls, file: Path) -> Self:
+        """Read a book, which is empty if there is no file. Raises HydraError if that is damaged."""
+        try:
+            return msgspec.json.decode(read_shared(file), type=cls)
+        except FileNotFoundError:
+            return cls()
+        except (msgspec.DecodeError, RecursionError) as error:
+            remedy = "restore it from a backup; or delete it, and send a new link to all members"
+            raise HydraError(f"{file} is corrupt ({error})", remedy=remedy) from None
+
+    def save(self, file: Path) -> None:
+        write_private(file, msgspec.json.encode(self))
+
+    @property
+    def current(self) -> list[GroupMember]:
+        """The members that have not been removed."""
+        return [member for member in self.members if not member.is_removed]
+
+    def with_key(self, key: bytes) -> GroupMember | None:
+        return next((member for member in self.members if member.key == key), None)
+
+    def named(self, name: str) -> GroupMember:
+        """Return the member with this name or address. Raises HydraError."""
+        for member in self.members:
+            if name.casefold() in (member.name.casefold(), member.account.casefold()):
+                return member
+        raise HydraError(f"there is no member {name[:80]!r}", remedy="see: hydra-node host status")
+
+    def admits_phone(self, page_pass: str) -> bool:
+        """Return whether an untrusted pass is that of an invitation which has not been revoked."""
+        shown = page_pass.encode(errors="replace")
+        valid = [each.page_pass.encode() for each in self.invitations if not each.is_revoked]
+        return any(hmac.compare_digest(shown, each) for each in valid)
+
+    def invite(self, secret: bytes, uses: int, welcome_wei: int) -> Self:
+        """Add an invitation, which is then the last."""
+        number = len(self.invitations) + 1
+        invitation = HostInvitation(number=number, secret=secret, uses_left=uses, welcome_wei=welcome_wei)
+        return replace(self, invitations=(*self.invitations, invitation))
+
+    def admit(self, secret: bytes, name: str, key: bytes, account: str) -> Self | Refusal:
+        """Use an invitation for the member with this `key`, who has proven that it owns `account`.
+
+        A current member uses up nothing, so that it can join again from another machine or after an interruption.
+        A removed one needs an invitation that was made later than its own, and which it therefore was given anew.
+        """
+        earlier = self.with_key(key)
+        if earlier is not None and not earlier.is_removed:
+            return self
+        invitation = next((each for each in self.invitations if hmac.compare_digest(each.secret, secret)), None)
+        if earlier is not None and (invitation is None or invitation.number <= earlier.invitation):
+            return Refusal.REMOVED
+        others = [member for member in self.members if member is not earlier]
+        has_another_key = any(member.account == account for member in others)  # which would survive a removal
+        if invitation is None or invitation.is_revoked or has_another_key:
+            return Refusal.INVALID_INVITATION
+        if not invitation.uses_left:
+            return Refusal.USED_INVITATION
+        if len(self.current) >= MAX_MEMBERS - 1:  # one key is the operator's
+            return Refusal.FULL
+        member = GroupMember(
+            name=_unique(name, {*HostService, *(each.name.casefold() for each in others)}),
+            key=key,
+            account=account,
+            welcome_wei=invitation.welcome_wei,
+            invitation=invitation.number,
+        )
+        used = self._with_invitation(replace(invitation, uses_left=invitation.uses_left - 1))
+        return replace(used, members=(*others, member))
+
+    def add_service(self, service: HostService, key: bytes, account: str, welcome_wei: int) -> Self:
+        others = [member for member in self.members if member.name != service]
+        member = GroupMember(name=service.value, key=key, account=account, welcome_wei=welcome_wei)
+        return replace(self, members=(*others, member))
+
+    def remove(self, name: str) -> Self:
+        """Remove a member, and revoke its invitation, with which it could return in a new wallet. Raises HydraError."""
+        member = self.named(name)
+        if member.is_service:
+            raise HydraError(f"the network cannot work without its {member.name}", remedy="name a member")
+        members = tuple(replace(each, is_removed=True) if each is member else each for each in self.members)
+        return replace(self.revoke(member.invitation), members=members)
+
+    def revoke(self, number: int) -> Self:
+        """End an invitation for new members and for phones. Members who have used it stay. Raises HydraError."""
+        if not 1 <= number <= len(self.invitations):
+            raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node host status")
+        return self._with_invitation(replace(self.invitations[number - 1], is_revoked=True))
+
+    def _with_invitation(self, changed: HostInvitation) -> Self:
+        invitations = tuple(changed if each.number == changed.number else each for each in self.invitations)
+        return replace(self, invitations=invitations)
+
+
+def _unique(name: str, taken: set[str]) -> str:
+    candidates = (name if count == 1 else f"{name}-{count}" for count in range(1, len(taken) + 2))
+    return next(each for each in candidates if each.casefold() not in taken)

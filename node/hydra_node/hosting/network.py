@@ -1,0 +1,425 @@
+"""The owner's handle on a hosted network."""
+
+import contextlib
+import hashlib
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+from filelock import FileLock, Timeout
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import hosted
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.client.client import Client
+from hydra_node.devnet.services import environment_for
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import Busy
+from hydra_node.gateway import server as gateway
+from hydra_node.hosting import backup, contributions, operator_api, reach
+from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
+from hydra_node.hosting.members import HostInvitation, MemberBook
+from hydra_node.hosting.operator_api import ClockStop, HostState
+from hydra_node.hosting.treasury import OPERATOR, Treasury
+from hydra_node.p2p.admission import MAX_MEMBERS
+from hydra_node.p2p.identity import Identity
+from hydra_node.roles.participant import membership, networks
+from hydra_node.roles.participant.account import Amount, positive_amount
+from hydra_node.roles.participant.join_link import InvitationLink
+from hydra_node.session import config as settings
+from hydra_node.system import autostart, extras, supervisor
+from hydra_node.system.filesystem import private_directory
+from hydra_node.system.processes import python_command
+from hydra_node.system.spelling import api_class
+from hydra_node.system.terminal import shell_command
+
+DEFAULT_USES = 50
+DEFAULT_CREDITS = 20_000
+"""Half for a volunteer's stake, and half for five jobs with the default reward."""
+MAX_CREDITS = 500_000  # so that the most members cannot empty the treasury
+START_SECONDS = 600.0
+_PAUSE_WORDING = {
+    ClockStop.NO_VALIDATOR: "the chain's clock stands still until the validator is back",
+    ClockStop.CUT_OFF: "the chain's clock stands still, because all members fell silent at once; check this machine's "
+    "internet connection, or restart the host if that is well",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class InvitationLinks:
+    """An invitation, which admits `uses_left` more computers by its `link`, and any phones by its `page_link`."""
+
+    number: int
+    uses_left: int
+    link: str
+    page_link: str
+
+
+@dataclass(frozen=True, slots=True)
+class MemberStatus:
+    """A member of a hosted network.
+
+    Attributes:
+        name: What the host calls it. "page" stands for all phones.
+        state: "online", "offline" or "removed".
+        samples: The training samples for which it has been paid.
+        items: The items of data that it has submitted.
+        sponsored: The jobs and campaigns that it has opened.
+        earned_wei: The rewards that it has claimed.
+        credits_wei: What it can spend, without its stake.
+        invitation: The number of the invitation with which it has joined.
+        address: Its account.
+    """
+
+    name: str
+    state: str
+    samples: int
+    items: int
+    sponsored: int
+    earned_wei: int
+    credits_wei: int
+    invitation: int | None
+    address: str
+
+
+@dataclass(frozen=True, kw_only=True)
+class HostStatus:
+    """A running hosted network.
+
+    Attributes:
+        pid: The host's process.
+        addresses: Each HOST:PORT that its links name.
+        reachable_from: Where members can connect from, in words.
+        problems: What needs the owner's attention, each with its remedy.
+        invitations: Those that have not been revoked.
+        log: The host's log file. Those of the validator and the page are beside it.
+    """
+
+    pid: int
+    addresses: tuple[str, ...]
+    reachable_from: str
+    problems: list[str]
+    invitations: list[InvitationLinks]
+    log: Path
+
+
+@api_class
+class HostedNetwork:
+    """The network that this machine hosts for a group. It runs in the background, and lives in the `client`'s home.
+
+    Example:
+        >>> network = HostedNetwork(Client())
+        >>> network.start().invitations[-1].link
+        'hydra://join/...'
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._session = client.session
+        self._folder = HostFolder(client.config.home / "host")
+
+    def start(self, *, restore: str | Path | None = None, **options: Any) -> HostStatus:
+        """Create or resume the network, have it start after a reboot, and make the client's wallet a member.
+
+        It is safe to repeat. A new network gets an invitation for 50 members.
+
+        Args:
+            restore: A file from `backup` to start from. The home must not host a network yet.
+            **options: Fields of `HostOptions`, such as `address="hydra.example.org"`. The others stay as they were.
+
+        Raises:
+            HydraError: An option is invalid, a port is taken, or the client's home uses another network.
+        """
+        session, folder = self._session, self._folder
+        replace(HostOptions(), **options)  # checks them before anything changes
+        with self._locked():
+            if restore is not None:
+                self._restore(Path(restore))
+            is_member = folder.exists() and session.host_key == folder.identity().public_key and session.has_wallet
+            if not is_member:
+                self._prepare_to_join()
+            earlier = folder.options()
+            wanted = replace(earlier, **options)
+            if wanted != earlier:
+                supervisor.stop(folder.record_file)
+            folder.save_options(wanted)
+            if not folder.exists():
+                Identity.load_or_create(folder.key_file)
+            state = self._launch()
+            if wanted.at_boot:
+                self._start_at_boot()
+            else:
+                self._boot_entry().remove()
+
+            if is_member:
+                self._update_own_addresses(state)
+            else:
+                self._join(state)
+            if len(self._book().invitations) == 1:  # the owner's own
+                self._invite(DEFAULT_USES, DEFAULT_CREDITS)
+        return self.status()
+
+    def stop(self) -> bool:
+        """Stop the network and its start after a reboot, and return whether it ran. No deadline passes meanwhile."""
+        if not self._folder.exists():
+            return False
+        with self._locked():
+            self._boot_entry().remove()
+            return supervisor.stop(self._folder.record_file)
+
+    def status(self) -> HostStatus:
+        """Describe the network. Raises HydraError if it is not running, which says why."""
+        pid = self._require_running()
+        state = self._state()
+        found = state.reach or reach.HostReach((), "not checked yet")
+        problems = [found.problem, _PAUSE_WORDING[state.pause] if state.pause else "", *state.failures]
+        problems += [f"{name} sends so many requests that the host slows them down" for name in state.slowed]
+        if not extras.installed(extras.Extra.VALIDATOR):
+            problems.append('campaigns are declined until you run, in the Hydra checkout: pip install ".[validator]"')
+        invitations = [each for each in self._book().invitations if not each.is_revoked]
+        return HostStatus(
+            pid=pid,
+            addresses=found.addresses,
+            reachable_from=found.summary,
+            problems=[problem for problem in problems if problem],
+            invitations=[self._links(each, found.addresses) for each in invitations],
+            log=self._folder.log_file,
+        )
+
+    def members(self) -> list[MemberStatus]:
+        """List the members with what each has contributed. Raises HydraError if the network is not running."""
+        self._require_running()
+        online = self._state().online
+        chain = ChainClient(self._rpc(), self._deployment(), state_dir=self._folder.run_folder)
+        chain.history.refresh()
+        totals = contributions.count(chain.history)
+        members = []
+        for member in self._book().members:
+            account = member.account
+            state = "online" if member.name in online else "offline"
+            members.append(
+                MemberStatus(
+                    name=member.name,
+                    state="removed" if member.is_removed else state,
+                    samples=totals.samples[account],
+                    items=totals.items[account],
+                    sponsored=totals.sponsored[account],
+                    earned_wei=totals.earned_wei[account],
+                    credits_wei=chain.token.balance_of(account),
+                    invitation=member.invitation or None,
+                    address=account,
+                )
+            )
+        return members
+
+    def invite(self, uses: int = DEFAULT_USES, credits: Amount = DEFAULT_CREDITS) -> InvitationLinks:  # noqa: A002
+        """Make an invitation that admits up to `uses` wallets, and gives each of them `credits` tokens."""
+        self._require_running()
+        if not 1 <= uses <= MAX_MEMBERS:
+            raise InvalidOptionError(f"invalid --uses {uses}", expected=f"1 to {MAX_MEMBERS}")
+        if positive_amount(credits, HYDRA_TOKEN) > MAX_CREDITS * HYDRA_TOKEN.unit:
+            remedy = "give more to a member with: hydra-node host grant NAME AMOUNT"
+            raise InvalidOptionError(f"invalid --credits {credits}", expected=f"at most {MAX_CREDITS}", remedy=remedy)
+        return self._links(self._invite(uses, credits), self.status().addresses)
+
+    def grant(self, member: str, amount: Amount) -> int:
+        """Give credits to the member with this name or address, and return them in wei."""
+        self._require_running()
+        wei = positive_amount(amount, HYDRA_TOKEN)
+        recipient = self._book().named(member)
+        if recipient.is_removed:
+            raise HydraError(f"{recipient.name} has been removed", remedy="to admit them again: hydra-node host invite")
+        self._session.report(Busy("waiting for the chain"))
+        Treasury.connect(self._folder).grant(self._deployment(), recipient.account, wei)
+        return wei
+
+    def remove(self, member: str) -> int:
+        """Shut a member out of the chain, the relay and all peers, and return the number of its invitation.
+
+        That invitation is revoked, since the member could use it again. Others who have joined with it stay, but phones
+        need a new link. The member keeps the files that it has already fetched.
+        """
+        self._require_running()
+        book = self._book()
+        found = book.named(member)
+        book.remove(member)  # checks it before the question
+        self._session.confirm(f"Remove {found.name} ({found.account}), and revoke invitation {found.invitation}?")
+        self._rpc().request(operator_api.REMOVE, found.account)
+        return found.invitation
+
+    def revoke(self, invitation: int) -> None:
+        """End an invitation for new members and for phones. Members who have joined with it stay."""
+        self._require_running()
+        self._book().revoke(invitation)  # checks the number
+        self._rpc().request(operator_api.REVOKE, invitation)
+
+    def backup(self, file: str | Path) -> None:
+        """Save the whole network in a new file. A running one stops meanwhile, which costs nobody a deadline.
+
+        The file holds the host's keys and all data, without encryption. It does not hold the client's own wallet.
+        """
+        path = Path(file).absolute()
+        self._require_network()
+        if path.exists() or not path.parent.is_dir() or path.is_relative_to(self._folder.path):
+            expected = f"a new file in an existing folder outside {self._folder.path}"
+            raise HydraError(f"cannot write the backup to {path}", expected=expected)
+        with self._locked():
+            self._session.report(Busy("waiting for the backup"))
+            was_running = supervisor.stop(self._folder.record_file)
+            try:
+                backup.write(self._folder, path)
+            finally:
+                if was_running:
+                    self._launch()
+
+    # Starting
+
+    def _restore(self, file: Path) -> None:
+        if self._folder.exists():
+            remedy = f"run: hydra-node host stop; then move {self._folder.path} away"
+            raise HydraError("this home already hosts a network", remedy=remedy)
+        self._session.report(Busy("waiting for the backup to be unpacked"))
+        backup.restore(file, self._folder)
+
+    def _prepare_to_join(self) -> None:
+        """Fail, or ask for the password, before anything has started."""
+        session = self._session
+        has_this_host = self._folder.exists() and session.host_key == self._folder.identity().public_key
+        try:
+            networks.check_can_join_host(session, replace=has_this_host)
+        except HydraError as error:
+            remedy = "to host a network beside the one that it uses, set HYDRA_HOME to another folder"
+            raise HydraError(error.what, remedy=remedy) from None
+        if session.has_wallet:
+            session.unlock()
+        else:
+            session.wallets.check_free(session.wallet_name)
+            session.password(is_new=True)
+
+    def _launch(self) -> HostState:
+        """Start the process unless it runs, and return once members can join and open jobs."""
+        folder = self._folder
+        self._session.report(Busy("waiting for the chain, the validator and the page"))
+        rpc = self._rpc(patience=2.0)
+
+        def ready() -> HostState | None:
+            record = supervisor.find(folder.record_file, str)
+            if record is None:
+                return None
+            if record.details:
+                raise HydraError(f"the host did not start: {record.details}", remedy=f"see {folder.log_file}")
+            try:
+                state = msgspec.convert(rpc.request(operator_api.STATE), HostState)
+            except RpcUnavailableError:
+                return None
+            if state.failures:
+                raise HydraError(state.failures[0])
+            return state if state.reach and not state.waiting_for and not state.pause else None
+
+        if record := supervisor.find(folder.record_file, str):
+            if not record.details and (state := ready()):
+                return state
+            supervisor.stop(folder.record_file)  # so that whatever its owner has repaired takes effect now
+        environment = environment_for(self._session.config.home)
+        child = supervisor.start("the host", self._command(), folder.run_folder / "start.log", environment=environment)
+        return child.wait_until_ready(ready, START_SECONDS)
+
+    def _start_at_boot(self) -> None:
+        entry = self._boot_entry()
+        is_new = not entry.exists()
+        entry.install(self._command())
+        if autostart.has_systemd():
+            when = (
+                "at boot" if autostart.run_without_login() else "at login (for boot: sudo loginctl enable-linger $USER)"
+            )
+        elif autostart.has_desktop():
+            when = "at login"
+        else:
+            when = f"at a desktop login (on a server, have the system run at boot: {shell_command(self._command())})"
+        if is_new:
+            self._session.note(f"the host starts again {when}, through {entry}; to end that: hydra-node host stop")
+
+    def _join(self, state: HostState) -> None:
+        invitation = self._invite(1, MAX_CREDITS)
+        link = InvitationLink(self._folder.identity().public_key, invitation.secret, self._own_addresses(state))
+        try:
+            networks.enter_hosted(self._session, link, membership.choose_name(""))
+        finally:
+            self._rpc().request(operator_api.REVOKE, invitation.number)
+
+    def _update_own_addresses(self, state: HostState) -> None:
+        session = self._session
+        access = hosted.access_in(session.config.rpc)
+        assert access is not None
+        url = replace(access, addresses=self._own_addresses(state)).url
+        settings.update({"rpc": url}, session.config.home)
+        session.reconfigure(replace(session.config, rpc=url))
+
+    def _own_addresses(self, state: HostState) -> tuple[str, ...]:
+        """Return the addresses for the owner's wallet. Without a remote one, its peers would stay on loopback."""
+        assert state.reach is not None
+        loopback = hosted.join_address(LOOPBACK, self._folder.options().port)
+        return tuple(dict.fromkeys([loopback, state.reach.addresses[-1]]))
+
+    def _command(self) -> list[str]:
+        return python_command("-m", "hydra_node.hosting", str(self._folder.path))
+
+    def _boot_entry(self) -> autostart.LoginEntry:
+        digest = hashlib.sha256(bytes(self._folder.path.resolve())).hexdigest()
+        return autostart.boot_entry(f"hydra-host-{digest[:8]}")
+
+    @contextlib.contextmanager
+    def _locked(self) -> Iterator[None]:
+        """Keep other commands from starting or stopping the network."""
+        try:
+            held = FileLock(private_directory(self._session.config.home) / "host.lock").acquire(timeout=0)
+        except Timeout:
+            raise HydraError(
+                "another command is starting or stopping the host", remedy="wait until it is done"
+            ) from None
+        with held:
+            yield
+
+    # The running network
+
+    def _require_network(self) -> None:
+        if not self._folder.exists():
+            raise HydraError(f"{self._session.config.home} hosts no network", remedy="run: hydra-node host start")
+
+    def _require_running(self) -> int:
+        """Return the host's process ID. Raises HydraError."""
+        self._require_network()
+        record = supervisor.find(self._folder.record_file, str)
+        if record is None:
+            raise HydraError("the host is not running", remedy="run: hydra-node host start")
+        if record.details:
+            raise HydraError(f"the host has failed, and keeps trying: {record.details}")
+        return record.process.pid
+
+    def _rpc(self, patience: float = 30.0) -> Rpc:
+        return Rpc(self._folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN, retry_timeout=patience)
+
+    def _state(self) -> HostState:
+        return msgspec.convert(self._rpc().request(operator_api.STATE), HostState)
+
+    def _book(self) -> MemberBook:
+        return MemberBook.load(self._folder.members_file)
+
+    def _deployment(self) -> Deployment:
+        return Deployment.load(self._folder.deployment_file)
+
+    def _invite(self, uses: int, amount: Amount) -> HostInvitation:
+        number: int = self._rpc().request(operator_api.INVITE, uses, str(positive_amount(amount, HYDRA_TOKEN)))
+        return self._book().invitations[number - 1]
+
+    def _links(self, invitation: HostInvitation, addresses: tuple[str, ...]) -> InvitationLinks:
+        options = self._folder.options()
+        link = InvitationLink(self._folder.identity().public_key, invitation.secret, addresses).encode()
+        page = options.proxy_url or gateway.link(reach.listen_host(options), options.page_port, secure=False)
+        page_link = f"{page.rstrip('/')}/?{gateway.PASS}={invitation.page_pass}"
+        return InvitationLinks(invitation.number, invitation.uses_left, link, page_link)

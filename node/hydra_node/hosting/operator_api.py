@@ -1,0 +1,44 @@
+"""The JSON-RPC methods with which the owner's commands control a running host. No member can call them."""
+
+from enum import StrEnum, auto
+
+import msgspec
+
+from hydra_node.hosting.members import HostService
+from hydra_node.hosting.reach import HostReach
+
+STATE = "hydra_state"
+"""Returns a `HostState`."""
+INVITE = "hydra_invite"
+"""Takes the number of uses and each newcomer's wei as a text, and returns the invitation's number."""
+REMOVE = "hydra_remove"
+"""Takes a member's name or address."""
+REVOKE = "hydra_revoke"
+"""Takes an invitation's number."""
+
+
+class ClockStop(StrEnum):
+    """Why the chain's clock stands still."""
+
+    NO_VALIDATOR = auto()
+    CUT_OFF = auto()
+
+
+class HostState(msgspec.Struct, frozen=True, kw_only=True):
+    """What only the running process knows.
+
+    Attributes:
+        reach: Where members can connect from, once the host has looked.
+        pause: Why the chain's clock stands still, if it does.
+        waiting_for: The services that are not ready.
+        failures: Why any of them has exited.
+        online: The names of the members that are connected.
+        slowed: The names of those that have used up their share of the host's time.
+    """
+
+    reach: HostReach | None
+    pause: ClockStop | None
+    waiting_for: tuple[HostService, ...]
+    failures: tuple[str, ...]
+    online: tuple[str, ...]
+    slowed: tuple[str, ...]

@@ -1,0 +1,68 @@
+"""The process of a hosted network's page for phones: `python -m hydra_node.hosting.page FOLDER`.
+
+It is a gateway that admits only the holders of an invitation, and pays their fees and bonds from the host's credits.
+"""
+
+import contextlib
+import signal
+import sys
+from concurrent.futures import CancelledError
+from functools import lru_cache, partial
+from pathlib import Path
+
+from hydra_node.client.client import Client
+from hydra_node.errors import HydraError
+from hydra_node.events import Event
+from hydra_node.gateway.service import GatewayOptions, run_gateway
+from hydra_node.hosting import reach
+from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
+from hydra_node.hosting.members import MemberBook
+from hydra_node.system import logs, processes
+
+RELAY_BUDGET = 1_000_000
+GAS_BUDGET = 1000
+
+
+def gateway_options(options: HostOptions) -> GatewayOptions:
+    """Return the page's options. Behind a proxy it listens on loopback, so that nobody can go around the proxy."""
+    host = LOOPBACK if options.proxy_url else reach.listen_host(options)
+    return GatewayOptions(
+        web=f"{host}:{options.page_port}",
+        public_url=options.proxy_url,
+        behind_proxy=bool(options.proxy_url),
+        relay_budget=RELAY_BUDGET,
+        gas_budget=GAS_BUDGET,
+    )
+
+
+def main() -> None:
+    """Serve until asked to stop."""
+    folder = HostFolder(Path(sys.argv[1]))
+    logs.configure("warning", sys.stderr)
+    processes.on_stop_request(signal.default_int_handler)
+    try:
+        with contextlib.suppress(KeyboardInterrupt, CancelledError):
+            options = gateway_options(folder.options())
+            run_gateway(Client(on_event=_print), options, partial(_admits, folder.members_file)).result()
+    except HydraError as error:
+        sys.exit(str(error))
+
+
+def _admits(members_file: Path, page_pass: str) -> bool:
+    found = members_file.stat()
+    return _read_book(members_file, (found.st_ino, found.st_mtime_ns)).admits_phone(page_pass)
+
+
+@lru_cache(maxsize=1)
+def _read_book(file: Path, _version: tuple[int, int]) -> MemberBook:
+    """Read the book once for each version of its file, so that a flood of requests does not become one of reads."""
+    return MemberBook.load(file)
+
+
+def _print(event: Event) -> None:
+    sys.stdout.write(event.to_json() + "\n")
+    sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    main()

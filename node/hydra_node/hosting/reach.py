@@ -1,0 +1,121 @@
+"""At which addresses members can reach a host, and what its owner should do if they cannot.
+
+A new network has no peer that could dial back, and Hydra asks no third party. So the host concludes what it can from
+its own addresses and its router. The first member that connects from the internet settles the question.
+"""
+
+import asyncio
+import contextlib
+from dataclasses import dataclass
+
+import msgspec
+
+from hydra_node.chain.rpc.hosted import join_address
+from hydra_node.hosting.folder import HostOptions
+from hydra_node.p2p.address import ANY_IPV4, Endpoint, default_route_host, is_loopback, is_public, resolve_host
+from hydra_node.p2p.errors import PeerError
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.nat.port_mapping import PortMapping
+from hydra_node.p2p.transport.probe import probe
+
+
+class HostReach(msgspec.Struct, frozen=True):
+    """The `addresses` for a link, who can use them, and the `problem` with its remedy, if there is one."""
+
+    addresses: tuple[str, ...]
+    summary: str
+    problem: str = ""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Surroundings:
+    """What a host has found out about its place in the network.
+
+    Attributes:
+        own_host: This machine's address on its default route.
+        resolved: The IP addresses of the owner's `address`.
+        answers: Whether this host has answered its own call to one of those.
+        mapped: The public address at which the router forwards the port, if it has agreed to.
+        router_failure: Why it has not.
+    """
+
+    own_host: str
+    resolved: tuple[str, ...] = ()
+    answers: bool = False
+    mapped: Endpoint | None = None
+    router_failure: str = ""
+
+
+def listen_host(options: HostOptions, everywhere: str = ANY_IPV4) -> str:
+    """Return the IP address to bind: loopback if the owner has named that, and otherwise `everywhere`."""
+    return "127.0.0.1" if options.given_host and is_loopback(options.given_host) else everywhere
+
+
+async def survey(options: HostOptions, peer_id: PeerId, mapping: PortMapping) -> Surroundings:
+    """Look around, and ask the router to forward the port if that could help. Repeat it to renew the forwarding."""
+    own_host = default_route_host()
+    resolved: list[str] = []
+    if options.given_host:
+        with contextlib.suppress(PeerError):  # `assess` reports it
+            resolved = await resolve_host(options.given_host)
+    wants_internet = not resolved or any(map(is_public, resolved))
+    if wants_internet and not is_public(own_host):
+        await mapping.renew()
+    port = mapping.external_port or options.port
+    answers = await asyncio.gather(*(_answers(Endpoint(host, port), peer_id) for host in resolved))
+    return Surroundings(
+        own_host=own_host,
+        resolved=tuple(resolved),
+        answers=any(answers),
+        mapped=Endpoint(mapping.external_host, mapping.external_port) if mapping.external_port else None,
+        router_failure=mapping.failure,
+    )
+
+
+def assess(options: HostOptions, found: Surroundings, *, was_reached: bool) -> HostReach:
+    """Return a host's reach. `was_reached` says that a member on the internet has connected."""
+    given, port = options.given_host, options.port
+    if found.resolved and not any(map(is_public, found.resolved)):
+        private = (join_address(given, port),)
+        if found.answers:
+            return HostReach(private, "this machine only" if is_loopback(given) else f"the private network of {given}")
+        return HostReach(private, "unknown", f"this host does not answer at {given}; check --address, or pass auto")
+
+    public_host = given or (found.mapped.host if found.mapped else found.own_host)
+    public = join_address(public_host, found.mapped.port if found.mapped else port)
+    # Many routers do not forward a call to their own public address that comes from inside.
+    addresses = tuple(dict.fromkeys([public, join_address(found.own_host, port)]))
+    if was_reached:
+        return HostReach(addresses, "the internet, from which a member has connected")
+    if found.mapped and (not given or found.mapped.host in found.resolved):
+        return HostReach(addresses, f"the internet, through {public}, which the router has opened with UPnP")
+    if found.answers or (is_public(found.own_host) and not given):
+        return HostReach(addresses, f"the internet at {public}, unless a firewall blocks that TCP port")
+    return HostReach(addresses, "unknown" if found.resolved else "the local network only", _advise(options, found))
+
+
+def _advise(options: HostOptions, found: Surroundings) -> str:
+    """Say why members on the internet may not reach a host, and what to do."""
+    given = options.given_host
+    forward = f"forward TCP port {options.port} to {found.own_host} in your router"
+    if not given:
+        return (
+            f"members outside this local network cannot join, because {found.router_failure}. "
+            f"Either {forward}, and run: hydra-node host start --address PUBLIC_ADDRESS; "
+            "or host on a machine with a public address; "
+            "or join all machines to a VPN such as Tailscale, and pass this one's address there"
+        )
+    if not found.resolved:
+        return f"the name {given} cannot be resolved; check its DNS record"
+    return (
+        f"this host got no answer from itself at {given}. Some routers only refuse such calls from inside. "
+        f"If members cannot join either, check that {given} is your public address, and {forward}"
+    )
+
+
+async def _answers(endpoint: Endpoint, peer_id: PeerId) -> bool:
+    try:
+        await probe(endpoint, peer_id)
+    except PeerError:
+        return False
+    return True

@@ -1,0 +1,249 @@
+"""A running host. `run` tells the whole story, and `RunningHost` is the only writer of the book."""
+
+import asyncio
+import contextlib
+import logging
+import secrets
+import time
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import msgspec
+from eth_utils.address import to_canonical_address
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.deployment import Deployment
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import greeting
+from hydra_node.chain.rpc.greeting import Application, Refusal
+from hydra_node.chain.wallet.signatures import recover_signer
+from hydra_node.devnet.embedded.api import EthApi
+from hydra_node.devnet.embedded.evm import EvmChain
+from hydra_node.devnet.embedded.store import ChainDatabase
+from hydra_node.devnet.jsonrpc import RefusalError
+from hydra_node.errors import HydraError
+from hydra_node.hosting import reach, services, treasury
+from hydra_node.hosting.clock import VALIDATOR_SILENCE_SECONDS, OutageDetector, PausingProducer
+from hydra_node.hosting.endpoint import Caller, ChainEndpoint
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.member_api import MAX_GAS, MemberApi, Methods
+from hydra_node.hosting.members import HostService, MemberBook
+from hydra_node.hosting.operator_api import INVITE, REMOVE, REVOKE, STATE, ClockStop, HostState
+from hydra_node.hosting.reach import Surroundings
+from hydra_node.hosting.services import ServiceProcess
+from hydra_node.hosting.treasury import OPERATOR, Treasury
+from hydra_node.p2p.address import ANY_IPV4, is_dualstack, is_loopback, is_public, local_hosts
+from hydra_node.p2p.admission import MemberFilter, Membership
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.p2p.tasks import in_background, race
+from hydra_node.roles.participant.membership import is_valid_name
+
+log = logging.getLogger(__name__)
+
+RELAY_SPEED = 100e6
+"""Bytes per second. Only members can use the relay, and it may be their only way to the validator."""
+ONLINE_SECONDS = 30.0
+WATCH_SECONDS = 0.5
+SURVEY_SECONDS = 120.0
+
+
+async def run(folder: HostFolder) -> None:
+    """Host the network in `folder` until canceled, and create it first if it is new."""
+    options = folder.options()
+    identity = folder.identity()
+    operator = Identity.from_seed(folder.access(OPERATOR).secret)
+    async with contextlib.AsyncExitStack() as stack:
+        # 1. Open the chain. In a new one, the treasury owns all ether.
+        database = stack.enter_context(contextlib.closing(ChainDatabase.open(folder.path / "chain")))
+        owner = to_canonical_address(treasury.wallet_of(folder).for_host(identity.public_key).address)
+        chain = EvmChain.open(database, HOSTED_CHAIN, int(time.time()), {owner: treasury.TREASURY_WEI})
+
+        # 2. Open the port, at which the host's peer relays for members.
+        listen = reach.listen_host(options, "::" if is_dualstack("::") else ANY_IPV4)
+        peer_options = PeerOptions(relay_limit=RELAY_SPEED, membership=Membership(identity.peer_id, operator))
+        node = await stack.enter_async_context(PeerNode.start(identity, listen, options.port, options=peer_options))
+
+        # 3. Serve the chain at the same port.
+        host = RunningHost(folder, chain, node, MemberBook.load(folder.members_file))
+        stack.push_async_callback(host.endpoint.close)
+        node.transport.share_port(greeting.PROTOCOL, host.endpoint.authenticate)
+
+        # 4. Mine, deploy the contracts, and run the validator and the page. A failure of any part ends all.
+        await race(host.run_services(), host.watch_surroundings(), host.watch_for_outages(), _mine(host.producer))
+
+
+async def _mine(producer: PausingProducer) -> None:
+    mining = asyncio.create_task(asyncio.to_thread(producer.run))
+    try:
+        await asyncio.shield(mining)
+    finally:
+        producer.stop()
+        await asyncio.wait([mining])  # the database must stay open until the last block is written
+
+
+class RunningHost:
+    """The state of a running host: who is admitted, whether its clock runs, and how far it has started."""
+
+    def __init__(self, folder: HostFolder, chain: EvmChain, node: PeerNode, book: MemberBook) -> None:
+        assert node.admission is not None
+        self.producer = PausingProducer(chain, lambda: self._pause is not None)
+        self.endpoint = ChainEndpoint(self._admit, self._new_caller)
+        self._folder = folder
+        self._options = folder.options()
+        self._node = node
+        self._admission: MemberFilter = node.admission
+        self._operator_key = node.admission.membership.member.public_key
+        self._book = book
+        self._services = {service: ServiceProcess(folder, service) for service in HostService}
+        # Separate, so that no member's estimates can hold up those of the validator.
+        self._trusted_api = EthApi(self.producer)
+        self._member_api = EthApi(self.producer, MAX_GAS)
+        self._pause: ClockStop | None = ClockStop.NO_VALIDATOR
+        self._surroundings: Surroundings | None = None
+        self._was_reached = False
+        self._contracts: tuple[Treasury, Deployment] | None = None
+
+    async def run_services(self) -> None:
+        """Deploy the contracts and fund the services unless that is done, and then keep the services running."""
+        funds = await asyncio.to_thread(Treasury.connect, self._folder)
+        deployment = await asyncio.to_thread(funds.deploy)
+        self._contracts = (funds, deployment)
+        book = self._book
+        for each in self._services.values():
+            book = book.add_service(each.service, each.member_key, each.account, services.CREDITS * HYDRA_TOKEN.unit)
+        self._adopt(book)
+        await asyncio.to_thread(funds.welcome, deployment, *map(book.named, HostService))
+        async with in_background(*(each.run() for each in self._services.values())):
+            await asyncio.Event().wait()
+
+    async def watch_surroundings(self) -> None:
+        """Keep the router's port open, and notice a new address."""
+        while True:
+            self._surroundings = await reach.survey(self._options, self._node.peer_id, self._node.reachability.mapping)
+            await asyncio.sleep(SURVEY_SECONDS)
+
+    async def watch_for_outages(self) -> None:
+        """Stop the chain's clock while the validator is away, or the host is cut off from its members."""
+        detector = OutageDetector()
+        validator_key = self._services[HostService.VALIDATOR].member_key
+        while True:
+            now = time.monotonic()
+            validator = self.endpoint.callers.get(validator_key)
+            pause = None
+            if detector.is_cut_off(now, self._hear_remote_members()):
+                pause = ClockStop.CUT_OFF
+            elif validator is None or now - validator.heard_at > VALIDATOR_SILENCE_SECONDS:
+                pause = ClockStop.NO_VALIDATOR
+            if pause != self._pause:
+                log.info("the clock %s", f"stands still: {pause}" if pause else "runs")
+            self._pause = pause
+            await asyncio.sleep(WATCH_SECONDS)
+
+    def _hear_remote_members(self) -> list[float]:
+        """Return when each connected member on the internet last sent anything, or else each in the local network."""
+        on_internet: dict[bytes, float] = {}
+        nearby: dict[bytes, float] = {}
+        own_hosts = local_hosts(ANY_IPV4)
+        for peer_id in self._node.peers:
+            connection = self._node.transport.connection(peer_id)
+            member = self._admission.member_of(peer_id)
+            if connection and member and connection.host not in ("", *own_hosts) and not is_loopback(connection.host):
+                heard = on_internet if is_public(connection.host) else nearby
+                heard[member] = max(heard.get(member, 0.0), connection.last_received)
+                self._was_reached |= heard is on_internet and not connection.dialed
+        return list((on_internet or nearby).values())
+
+    # Callers
+
+    def _admit(self, key: bytes, application: Application | None) -> Refusal | None:
+        if key == self._operator_key:
+            return None
+        if self._contracts is None:  # members try again, as they do while the port is closed
+            raise ConnectionRefusedError("the host is still starting")
+        if application is not None:
+            account = recover_signer(greeting.statement(key), application.signature)
+            if account is None or not is_valid_name(application.name):
+                return Refusal.INVALID_INVITATION
+            outcome = self._book.admit(application.invitation, application.name, key, account)
+            if isinstance(outcome, Refusal):
+                return outcome
+            self._adopt(outcome)
+        member = self._book.with_key(key)
+        if member is None:
+            return Refusal.NOT_A_MEMBER
+        return Refusal.REMOVED if member.is_removed else None
+
+    def _adopt(self, book: MemberBook) -> None:
+        """Save a book, and then apply it to all connections."""
+        if book != self._book:
+            book.save(self._folder.members_file)
+        self._book = book
+        keys = frozenset([self._operator_key, *(member.key for member in book.current)])
+        if keys != self._admission.members:
+            self._admission.update(keys)
+            self.endpoint.disconnect_all_but(keys)
+
+    def _new_caller(self, key: bytes) -> Caller:
+        if key == self._operator_key:
+            return Caller(is_trusted=True, methods=self._trusted_api.methods() | self._operator_methods())
+        member = self._book.with_key(key)
+        assert member is not None and self._contracts is not None
+        if member.is_service and member.name == HostService.VALIDATOR:
+            return Caller(is_trusted=True, methods=self._trusted_api.methods())
+
+        caller = Caller(is_trusted=member.is_service)
+        funds, deployment = self._contracts
+
+        def charge(seconds: float) -> None:
+            caller.budget.charge(seconds, time.monotonic())
+
+        def welcome() -> Any:
+            funds.welcome(deployment, member)
+            return msgspec.json.decode(deployment.to_json())
+
+        api = MemberApi(self._member_api, deployment, lambda: self._book, charge)
+        caller.methods = api.methods() | {greeting.WELCOME: welcome}
+        return caller
+
+    # The operator's requests. They are coroutines, so that they run on the event loop like all changes of the book.
+
+    def _operator_methods(self) -> Methods:
+        async def state() -> Any:
+            return msgspec.to_builtins(self._state())
+
+        async def invite(uses: int, welcome_wei: str) -> int:
+            secret = secrets.token_bytes(greeting.INVITATION_SIZE)
+            self._change(partial(self._book.invite, secret, uses, int(welcome_wei)))
+            return self._book.invitations[-1].number
+
+        async def remove(name: str) -> None:
+            self._change(partial(self._book.remove, name))
+
+        async def revoke(number: int) -> None:
+            self._change(partial(self._book.revoke, number))
+
+        return {STATE: state, INVITE: invite, REMOVE: remove, REVOKE: revoke}
+
+    def _change(self, changed: Callable[[], MemberBook]) -> None:
+        try:
+            self._adopt(changed())
+        except (HydraError, OSError) as error:
+            raise RefusalError(str(error)) from error
+
+    def _state(self) -> HostState:
+        now = time.monotonic()
+        callers = self.endpoint.callers
+        online = {key for key, caller in callers.items() if now - caller.heard_at < ONLINE_SECONDS}
+        online |= {member for peer in self._node.peers if (member := self._admission.member_of(peer))}
+        slowed = {key for key, caller in callers.items() if not caller.is_trusted and caller.budget.delay(now)}
+        found = self._surroundings
+        return HostState(
+            reach=reach.assess(self._options, found, was_reached=self._was_reached) if found else None,
+            pause=self._pause,
+            waiting_for=tuple(service for service, each in self._services.items() if not each.is_ready),
+            failures=tuple(each.failure for each in self._services.values() if each.failure),
+            online=tuple(member.name for member in self._book.current if member.key in online),
+            slowed=tuple(member.name for member in self._book.current if member.key in slowed),
+        )

@@ -1,0 +1,114 @@
+"""The validator and the page for phones. They are ordinary members, which the host's process starts and restarts."""
+
+import asyncio
+import logging
+from dataclasses import dataclass
+from pathlib import Path
+
+from hydra_node.chain.amounts import HYDRA_TOKEN
+from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
+from hydra_node.devnet.services import environment_for
+from hydra_node.hosting import reach
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.members import HostService
+from hydra_node.p2p.identity import Identity
+from hydra_node.system import filesystem, supervisor
+from hydra_node.system.processes import python_command
+
+log = logging.getLogger(__name__)
+
+CREDITS = 50_000_000
+"""The tokens of each service. The validator stakes half, so that it can back any job and still post a bond."""
+CHECK_SECONDS = 0.25
+FIRST_RETRY_SECONDS = 1.0
+MAX_RETRY_SECONDS = 60.0
+_READY_EVENT = {HostService.VALIDATOR: "staked", HostService.PAGE: "gateway"}
+
+
+@dataclass(slots=True)
+class ServiceProcess:
+    """One service of the network in `folder`.
+
+    Attributes:
+        is_ready: Whether it runs, and has said that it can work.
+        failure: Why it has last exited, until it is ready again.
+    """
+
+    folder: HostFolder
+    service: HostService
+    is_ready: bool = False
+    failure: str = ""
+
+    @property
+    def home(self) -> Path:
+        return self.folder.path / self.service
+
+    @property
+    def member_key(self) -> bytes:
+        return Identity.from_seed(self.folder.access(self.service).secret).public_key
+
+    @property
+    def account(self) -> str:
+        return Wallet.from_key(self._private_key).for_host(self.folder.identity().public_key).address
+
+    @property
+    def _private_key(self) -> bytes:
+        return self.folder.secret(f"wallet/{self.service}")
+
+    async def run(self) -> None:
+        """Keep the process running until canceled."""
+        pause = FIRST_RETRY_SECONDS
+        while True:
+            try:
+                # On Linux, the child ends with the thread that starts it, so this must not move to another.
+                child = self._start()
+            except OSError as error:  # as on a full disk
+                self.failure = f"the {self.service} cannot start: {error}"
+            else:
+                try:
+                    await self._watch(child)
+                finally:
+                    await asyncio.to_thread(child.stop)
+                self.failure = str(child.failure("the host stopped it"))
+            if self.is_ready:
+                pause = FIRST_RETRY_SECONDS
+            self.is_ready = False
+            log.warning("%s; trying again in %g s", self.failure, pause)
+            await asyncio.sleep(pause)
+            pause = min(2 * pause, MAX_RETRY_SECONDS)
+
+    async def _watch(self, child: supervisor.Child) -> None:
+        """Return when the process has exited."""
+        while child.process.poll() is None:
+            if not self.is_ready and any(
+                each.get("event") == _READY_EVENT[self.service] for each in child.new_events()
+            ):
+                self.is_ready = True
+                self.failure = ""
+            await asyncio.sleep(CHECK_SECONDS)
+
+    def _start(self) -> supervisor.Child:
+        # The wallet follows from the host's key, so it is written anew, and no damage to it can last.
+        password = self.folder.secret(f"password/{self.service}").hex()
+        keystore = filesystem.private_directory(self.home) / "keystore"
+        filesystem.remove(keystore)
+        WalletStore(keystore, kdf=Kdf.LIGHT).import_key(self.service, self._private_key.hex(), password)
+        filesystem.write_private(self.home / "password", password.encode())
+        environment = environment_for(self.home) | {
+            "HYDRA_RPC": self.folder.access(self.service).url,
+            "HYDRA_DEPLOYMENT": str(self.folder.deployment_file),
+            "HYDRA_PASSWORD_FILE": str(self.home / "password"),
+            "HYDRA_LISTEN": f"{reach.listen_host(self.folder.options())}:0",
+        }
+        log_file = self.folder.run_folder / f"{self.service}.log"
+        return supervisor.start(
+            f"the {self.service}", self._command(), log_file, environment=environment, outlives=False
+        )
+
+    def _command(self) -> list[str]:
+        if self.service is HostService.PAGE:
+            return python_command("-m", "hydra_node.hosting.page", str(self.folder.path))
+        stake = HYDRA_TOKEN.format(CREDITS // 2 * HYDRA_TOKEN.unit, "exact")
+        # Credits are worth nothing to the host, so its validator takes a job at any fee.
+        free = ("--hourly-fee", "0", "--storage-fee", "0", "--annual-return", "0")
+        return python_command("-m", "hydra_validator", "run", "--stake", stake, *free, "--yes", "--json")

@@ -1,0 +1,81 @@
+"""The account that deploys a hosted network's contracts, owns all credits at first, and hands them out."""
+
+from dataclasses import dataclass
+from typing import Self
+
+from hydra_node.chain.amounts import ETHER
+from hydra_node.chain.contracts import deploy, releases
+from hydra_node.chain.contracts.plan import Parameters, Profile
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.tx.sender import Sender
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import HydraError
+from hydra_node.hosting.folder import HostFolder
+from hydra_node.hosting.members import GroupMember
+from hydra_node.system.filesystem import private_directory
+
+OPERATOR = "operator"
+GAS_WEI = 10**6 * ETHER.unit
+"""More than a member can ever spend, so that nobody has to think of gas. The host limits each member's time instead."""
+TREASURY_WEI = 10**6 * GAS_WEI
+PARAMETERS = Parameters(
+    Profile.DEVNET,
+    # No phase is shorter than a home link needs to recover. A phase still ends as soon as the validator has voted.
+    min_window=60,
+    notice_seconds=60,
+    round_seconds=600,
+    # The only validator would also judge an appeal, so a long period would merely delay everybody's pay.
+    appeal_seconds=10,
+)
+
+
+def wallet_of(folder: HostFolder) -> Wallet:
+    """Return the treasury's wallet. Like any other, it has a derived account on the network."""
+    return Wallet.from_key(folder.secret("treasury"))
+
+
+@dataclass(frozen=True, slots=True)
+class Treasury:
+    """The treasury of the running network in `folder`. Its methods block, and amounts are in wei."""
+
+    folder: HostFolder
+    rpc: Rpc
+    sender: Sender
+
+    @classmethod
+    def connect(cls, folder: HostFolder) -> Self:
+        rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
+        return cls(folder, rpc, Sender(rpc, wallet_of(folder), private_directory(folder.path / "treasury")))
+
+    def deploy(self) -> Deployment:
+        """Deploy the contracts unless the network has them. Raises HydraError if they are lost or outdated."""
+        file = self.folder.deployment_file
+        if not file.exists():
+            return deploy.deploy(self.rpc, self.sender, file, PARAMETERS)
+        deployment = Deployment.load(file)
+        anew = f"to host a new network, stop this one and move {self.folder.path} away"
+        try:
+            deployment.check(self.rpc)
+        except InvalidDeploymentError:  # deploying again would give the same addresses, and so hide the loss
+            what = "the chain does not have this network's contracts, balances and jobs"
+            raise HydraError(what, remedy=f"restore a backup; or, {anew}") from None
+        if not releases.is_of_this_release(deployment):
+            raise HydraError(deployment.mismatch().what, remedy=f"install that release; or, {anew}")
+        return deployment
+
+    def welcome(self, deployment: Deployment, *members: GroupMember) -> None:
+        """Give newcomers their credits and gas. It is safe to repeat."""
+        grants = {}
+        for member in members:
+            # Only a transaction of its own lowers an account's ether, whereas a permit lets others move its credits.
+            # The transactions are counted last, so that they include any that has lowered the balance.
+            lacking_gas = GAS_WEI - self.rpc.balance_of(member.account)
+            has_sent = int(self.rpc.request("eth_getTransactionCount", member.account, "pending"), 16) > 0
+            if lacking_gas > 0 and not has_sent:
+                grants[member.account] = deploy.Funds(lacking_gas, member.welcome_wei)
+        deploy.fund(self.sender, deployment, grants)
+
+    def grant(self, deployment: Deployment, account: str, wei: int) -> None:
+        deploy.fund(self.sender, deployment, {account: deploy.Funds(tokens=wei)})

@@ -1,0 +1,89 @@
+"""Who may connect to the peers of a hosted network.
+
+Every member has a key of its own, and the host publishes the list of these keys. In a handshake, each side shows a
+*pass*: a member's signature of its peer ID. A member can thus run peers with temporary keys, and a removal shuts all of
+them out. A pass is no secret, since only the holder of the peer's key can complete a handshake with it.
+
+Checking at the host alone would not do. A former member knows the addresses of the others and the CIDs of their files.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from hydra_node.p2p.errors import NotAdmittedError
+from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
+
+PASS_SIZE = PUBLIC_KEY_SIZE + SIGNATURE_SIZE
+MAX_MEMBERS = 1024
+_DOMAIN = "pass/1"
+
+
+@dataclass(frozen=True, slots=True)
+class Membership:
+    """A node's place in a hosted network: the `host`'s peer ID, and the key of the `member` that runs the node."""
+
+    host: PeerId
+    member: Identity
+
+    def pass_for(self, peer_id: PeerId) -> bytes:
+        """Return the pass with which a peer connects in this member's name."""
+        return self.member.public_key + self.member.sign(peer_id.encode(), domain=_DOMAIN)
+
+
+class MemberFilter:
+    """The current members, as far as this node knows them. Until it has heard from the host, it admits nobody else.
+
+    Args:
+        membership: This node's own.
+        disconnect: Closes the connection to a peer whose member was removed.
+    """
+
+    def __init__(self, membership: Membership, disconnect: Callable[[PeerId], None]) -> None:
+        self.membership = membership
+        self.members: frozenset[bytes] = frozenset()
+        self._disconnect = disconnect
+        self._member_of: dict[PeerId, bytes] = {}
+        self._is_known = asyncio.Event()
+        self._changed = asyncio.Event()
+
+    def member_of(self, peer_id: PeerId) -> bytes | None:
+        """Return the key of the member that runs a connected peer."""
+        return self._member_of.get(peer_id)
+
+    async def check(self, peer_id: PeerId, shown: bytes) -> None:
+        """Raise NotAdmittedError unless a peer is the host, or has `shown` a member's pass. Use it with a timeout."""
+        if peer_id == self.membership.host:
+            return
+        member, signature = shown[:PUBLIC_KEY_SIZE], shown[PUBLIC_KEY_SIZE:]
+        is_signed = len(shown) == PASS_SIZE and verify(peer_id_of(member), peer_id.encode(), signature, domain=_DOMAIN)
+        if is_signed:
+            await self._is_known.wait()
+        if not is_signed or member not in self.members:
+            raise NotAdmittedError("this network admits only its members")
+
+    def connected(self, peer_id: PeerId, shown: bytes) -> None:
+        """Remember the member of a peer that has passed `check`, for as long as it is connected."""
+        if peer_id != self.membership.host:
+            self._member_of[peer_id] = shown[:PUBLIC_KEY_SIZE]
+
+    def disconnected(self, peer_id: PeerId) -> None:
+        self._member_of.pop(peer_id, None)
+
+    def update(self, members: Iterable[bytes]) -> None:
+        """Replace the members' keys, and disconnect the peers of those who are no longer among them."""
+        self.members = frozenset(members)
+        self._is_known.set()
+        for peer_id, member in list(self._member_of.items()):
+            if member not in self.members:
+                self._disconnect(peer_id)
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def next_update(self) -> None:
+        """Wait for the next call of `update`."""
+        await self._changed.wait()
+
+    async def wait_until_known(self) -> None:
+        """Wait for the first call of `update`."""
+        await self._is_known.wait()

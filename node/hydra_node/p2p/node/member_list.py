@@ -1,0 +1,70 @@
+"""How the peers of a hosted network learn who its members are.
+
+Each peer sends the host the digest of its list, and the host answers as soon as its own differs (long polling). This
+also keeps every peer connected to the host, through whose relay any of them can therefore be reached.
+"""
+
+import asyncio
+import contextlib
+import hashlib
+import logging
+from collections.abc import Sequence
+
+from hydra_node.p2p.address import PeerAddress
+from hydra_node.p2p.admission import MAX_MEMBERS, MemberFilter
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, PeerId
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.p2p.transport.manager import Transport
+
+log = logging.getLogger(__name__)
+
+PROTOCOL = "members/1"
+HOLD_SECONDS = 120.0
+"""How long the host holds a request while nothing changes."""
+PAUSE_SECONDS = 0.25  # so that a host which answers at once cannot keep a member busy
+
+
+def _encode(admission: MemberFilter) -> bytes:
+    return b"".join(sorted(admission.members))
+
+
+def _digest(admission: MemberFilter) -> bytes:
+    return hashlib.sha256(_encode(admission)).digest()
+
+
+async def serve(admission: MemberFilter, _sender: PeerId, message: Message) -> Message:
+    """Answer a request, as the host."""
+    await admission.wait_until_known()
+    if message.body == _digest(admission):
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(HOLD_SECONDS):
+                await admission.next_update()
+    return Message(payload=_encode(admission))
+
+
+async def follow(admission: MemberFilter, transport: Transport, host_addresses: Sequence[PeerAddress]) -> None:
+    """Stay connected to the host, and keep the members up to date, until canceled."""
+    while True:
+        try:
+            connection = await transport.connect(admission.membership.host, await _resolve(host_addresses))
+            response = await connection.request(PROTOCOL, Message(_digest(admission)), 2 * HOLD_SECONDS)
+            admission.update(_decode(response))
+        except PeerError as error:  # the connection to the chain reports an outage, or a removal
+            log.debug("failed to read the members from the host: %s", error)
+        await asyncio.sleep(PAUSE_SECONDS)
+
+
+async def _resolve(addresses: Sequence[PeerAddress]) -> list[PeerAddress]:
+    resolved = []
+    for address in addresses:
+        with contextlib.suppress(PeerError):  # another address may still work
+            resolved += await address.resolve()
+    return resolved
+
+
+def _decode(response: Message) -> list[bytes]:
+    if len(response.payload) > MAX_MEMBERS * PUBLIC_KEY_SIZE:
+        raise MalformedFrameError("the list of members is too long", expected=f"at most {MAX_MEMBERS} keys")
+    keys = bytes(response.payload)
+    return [keys[start : start + PUBLIC_KEY_SIZE] for start in range(0, len(keys), PUBLIC_KEY_SIZE)]

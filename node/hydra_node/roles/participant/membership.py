@@ -1,0 +1,107 @@
+"""Become a member of a hosted network: find its host, apply with the invitation, and check what the host answers."""
+
+import getpass
+import secrets
+import unicodedata
+from dataclasses import replace
+
+import msgspec
+
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.verification import verify
+from hydra_node.chain.deployment import Deployment, InvalidDeploymentError
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import channel, greeting
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
+from hydra_node.chain.rpc.greeting import Application, GreetingReply, NotAMemberError
+from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.errors import InvalidOptionError
+from hydra_node.p2p.identity import Identity
+from hydra_node.roles.participant.join_link import InvitationLink
+from hydra_node.system import release
+
+CONNECT_SECONDS = 6.0
+WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
+TRUST = """\
+The host controls this network completely, and its tokens are only credits, whatever their name. The host can:
+- read all data and models on it, also sealed data, and see your name, your IP address and when you are online
+- change any balance or result, and remove you
+- send this computer jobs, which run in a sandbox, if you volunteer it
+It cannot touch what your wallet holds elsewhere. Other members can read the data of jobs, and see your IP address."""
+
+
+def is_valid_name(name: str) -> bool:
+    """Return whether a member's name is made of letters, digits and a few signs, and cannot pass for an address."""
+    has_only_words = all(unicodedata.category(each)[0] in "LMN" or each in " .-_'" for each in name)
+    has_valid_ends = name[:1].isalnum() and name == name.strip() and not name.lower().startswith("0x")
+    return has_only_words and has_valid_ends and len(name) <= greeting.MAX_NAME_LENGTH
+
+
+def choose_name(given: str) -> str:
+    """Return the name that was `given`, or else the user's on this machine. Raises InvalidOptionError."""
+    if given:
+        if not is_valid_name(given):
+            expected = f"up to {greeting.MAX_NAME_LENGTH} letters, digits, spaces, dots and hyphens"
+            raise InvalidOptionError(f"invalid --name {given[:80]!r}", expected=expected)
+        return given
+    try:
+        user = getpass.getuser()
+    except (KeyError, OSError):  # as in a container whose user has no entry
+        user = ""
+    return user if is_valid_name(user) else "member"
+
+
+def find_host(link: InvitationLink) -> InvitationLink:
+    """Return a link with the address in front at which its host answers. This tells the host nothing.
+
+    Raises:
+        RpcUnavailableError: It answers at none.
+        OtherReleaseError: It runs another release.
+    """
+    address, reply = _greet(HostAccess(link.host_key, secrets.token_bytes(32), link.addresses))
+    if not release.is_compatible(reply.release):
+        raise release.mismatch("this network", reply.release, owner="the host")
+    return replace(link, addresses=channel.with_first(link.addresses, address))
+
+
+def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, ChainClient]:
+    """Become a member with funds, and return the access and a connection. For a member, it uses up nothing.
+
+    Raises:
+        NotAMemberError: The host refuses the invitation.
+        InvalidDeploymentError: Its contracts are not this release's.
+        RpcUnavailableError: It does not answer.
+    """
+    secret = wallet.derive_secret(f"member/{link.host_key.hex()}")  # so that the wallet's file restores it
+    access = HostAccess(link.host_key, secret, link.addresses)
+    member_key = Identity.from_seed(access.secret).public_key
+    signature = wallet.for_host(link.host_key).sign_message(greeting.statement(member_key))
+    _, reply = _greet(access, Application(link.secret, name, signature))
+    if reply.refusal is not None:
+        raise NotAMemberError(reply.refusal)
+
+    rpc = Rpc(access.url, chain_id=HOSTED_CHAIN, retry_timeout=WELCOME_SECONDS)
+    try:
+        deployment = Deployment.from_decoded(rpc.request(greeting.WELCOME))
+    except msgspec.ValidationError:
+        raise InvalidDeploymentError("the host has sent an invalid list of contracts") from None
+    # Otherwise, its user could be told to send real funds to an account whose view of the chain the host controls.
+    if deployment.chain_id != HOSTED_CHAIN:
+        raise InvalidDeploymentError("the host claims to run a public chain", remedy="do not use this link")
+    verify(rpc, deployment)
+    return access, ChainClient(rpc, deployment)
+
+
+def _greet(access: HostAccess, application: Application | None = None) -> tuple[str, GreetingReply]:
+    """Return the address at which the host has answered, and its answer. Raises RpcUnavailableError."""
+    try:
+        visit = channel.visit(access, CONNECT_SECONDS, application)
+    except NoResponseError as error:
+        raise RpcUnavailableError(
+            f"the host cannot be reached ({error})",
+            remedy="check your internet connection; the host can see what is wrong with: hydra-node host status",
+        ) from None
+    visit.connection.close()
+    return visit.address, visit.reply

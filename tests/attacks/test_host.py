@@ -1,0 +1,156 @@
+"""A host is attacked from outside, and by Eve, whom it has invited."""
+
+import contextlib
+import socket
+import ssl
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import pytest
+import requests
+from eth_account import Account
+
+from hydra_node import Client, Config, HydraError
+from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.enums import Role
+from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import greeting, hosted
+from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.errors import RpcError
+from hydra_node.chain.rpc.greeting import NotAMemberError
+from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.hosting import member_api, operator_api
+from hydra_node.p2p.transport.handshake import client_context
+from hydra_node.roles.participant.join_link import InvitationLink
+from tests.support import hosting
+from tests.support.commands import PASSWORD
+from tests.support.hosting import Hosted
+
+HYDRA = 10**18
+FORBIDDEN = (
+    *("evm_mine", "evm_increaseTime", "eth_accounts", "eth_sendTransaction", "debug_traceTransaction"),
+    *(operator_api.STATE, operator_api.INVITE, operator_api.REMOVE, operator_api.REVOKE),
+)
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosted]:
+    with hosting.hosted(tmp_path_factory.mktemp("host")) as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def eve(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> Client:
+    return host.member(tmp_path_factory.mktemp("eve"), "eve")
+
+
+def signed(wallet: Wallet, rpc: Rpc, **fields: Any) -> str:
+    nonce = int(rpc.request("eth_getTransactionCount", wallet.address, "pending"), 16)
+    usual = {"gas": 500_000, "gasPrice": 10**9, "nonce": nonce, "chainId": HOSTED_CHAIN}
+    return f"0x{wallet.sign_transaction(usual | fields).hex()}"
+
+
+@pytest.mark.smoke
+def test_an_outsider_gets_nothing(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> None:
+    access = hosted.access_in(host.owner.config.rpc)
+    assert access is not None
+    with pytest.raises(NotAMemberError, match="does not know this member"):
+        Rpc(replace(access, secret=bytes(32)).url).request("eth_blockNumber")
+    guess = InvitationLink(access.host_key, bytes(greeting.INVITATION_SIZE), access.addresses).encode()
+    with pytest.raises(NotAMemberError, match="never made it"):
+        Client(Config(home=tmp_path_factory.mktemp("outsider")), password=PASSWORD).join(guess)
+
+    page = host.network.invite().page_link.partition("?")[0]
+    for path in ("", "?pass=0", "data/campaigns", "compute/offer", "static/../data/campaigns", "compute/files/a"):
+        assert requests.get(page + path).status_code == 403
+
+
+@pytest.mark.parametrize(
+    "garbage", [b"", b"\xff" * 8, greeting.frame(b"[" * 2000), greeting.frame(b'{"secret": "\xff"}')]
+)
+def test_garbage_ends_only_its_connection(host: Hosted, garbage: bytes) -> None:
+    context = client_context()
+    context.set_alpn_protocols([greeting.PROTOCOL])
+    with context.wrap_socket(socket.create_connection(("127.0.0.1", host.folder.options().port), 60)) as connection:
+        connection.sendall(garbage)
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
+            assert not connection.recv(1)
+    assert host.network.status().problems == []
+    assert "Traceback" not in host.folder.log_file.read_text()
+
+
+@pytest.mark.smoke
+def test_a_member_can_neither_govern_nor_validate_nor_run_its_own_code(eve: Client) -> None:
+    chain = eve.session.signer
+    rpc, wallet = chain.rpc, chain.sender.wallet
+    for method in FORBIDDEN:
+        with pytest.raises(RpcError, match="does not exist"):
+            rpc.request(method)
+    with pytest.raises(HydraError, match="no validator but its host's"):
+        eve.stake(1000, "validator")
+    padded = encode_call("StakeManager", "stake", (Role.VALIDATOR, HYDRA)) + bytes(7)
+    with pytest.raises(RpcError, match="no validator but its host's"):
+        rpc.request("eth_sendRawTransaction", signed(wallet, rpc, to=chain.stakes.address, data=padded))
+
+    blake2_rounds = {"to": f"0x{9:040x}", "data": f"0x{4_000_000:08x}" + "00" * 209}
+    endless_constructor = {"data": "0x5b600056"}
+    for code in (blake2_rounds, endless_constructor):
+        with pytest.raises(RpcError, match="only Hydra's contracts"):
+            rpc.request("eth_sendRawTransaction", signed(wallet, rpc, **code))
+        for method in ("eth_call", "eth_estimateGas"):
+            for fields in (code, code | {"data": "0x", "input": code["data"]}):
+                with pytest.raises(RpcError, match="only Hydra's contracts"):
+                    rpc.request(method, fields)
+
+
+def test_requests_are_bounded(eve: Client) -> None:
+    chain = eve.session.signer
+    rpc, wallet = chain.rpc, chain.sender.wallet
+    with pytest.raises(RpcError, match="invalid params"):
+        rpc.request("eth_getLogs", {"address": [chain.escrow.address], "fromBlock": "0x0", "toBlock": hex(10**6)})
+    with pytest.raises(RpcError, match="bytes of data"):
+        rpc.request("eth_call", {"to": chain.token.address, "data": "0x" + "00" * (member_api.MAX_CALL_BYTES + 1)})
+    with pytest.raises(RpcError, match="gas limit"):
+        rpc.request("eth_sendRawTransaction", signed(wallet, rpc, to=wallet.address, gas=member_api.MAX_GAS + 1))
+    with pytest.raises(RpcError, match="txpool is full"):
+        rpc.request("eth_sendRawTransaction", signed(wallet, rpc, to=wallet.address, nonce=10_000))
+
+
+def test_a_member_cannot_make_more_members_or_more_credits(host: Hosted, eve: Client) -> None:
+    chain = eve.session.signer
+    puppet = Wallet.from_key(Account.create().key)
+    with pytest.raises(RpcError, match="only from the wallets that have joined"):
+        chain.rpc.request("eth_sendRawTransaction", signed(puppet, chain.rpc, to=puppet.address))
+    with pytest.raises(HydraError, match="only the host can invite"):
+        eve.invite()
+
+    eve.transfer(20_000, host.owner.address)
+    link = host.network.invite(uses=1)
+    eve.join(link.link)
+    assert eve.balance().tokens_wei == 0
+    assert host.network.status().invitations[-1].uses_left == 1
+
+
+@pytest.mark.smoke
+def test_a_removed_member_gets_nothing(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> None:
+    invitation = host.network.invite(uses=30)
+    mallory, ann = (Client(Config(home=tmp_path_factory.mktemp("home")), password=PASSWORD) for _ in range(2))
+    mallory.join(invitation.link, name="mallory"), ann.join(invitation.link, name="ann")
+    chain = mallory.session.signer
+    transfer = signed(chain.sender.wallet, chain.rpc, to=ann.address, value=1)
+    with requests.Session() as phone:
+        assert phone.get(invitation.page_link).ok
+        campaigns = invitation.page_link.partition("?")[0] + "data/campaigns"
+        assert phone.get(campaigns).ok
+
+        host.network.remove("mallory")
+        with pytest.raises(NotAMemberError, match="removed you"):
+            chain.rpc.request("eth_blockNumber")
+        with pytest.raises(RpcError, match="only from the wallets that have joined"):
+            ann.session.reader.rpc.request("eth_sendRawTransaction", transfer)
+        for wallet in ("me", "new"):
+            with pytest.raises(NotAMemberError):
+                Client(Config(home=mallory.config.home, wallet=wallet), password=PASSWORD).join(invitation.link)
+        assert phone.get(campaigns).status_code == 403
+    assert ann.balance().tokens_wei == 20_000 * HYDRA

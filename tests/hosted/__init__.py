@@ -1,0 +1,1 @@
+"""`make test-hosted`: a group follows docs/how-to/host.md, with each computer behind its own router."""

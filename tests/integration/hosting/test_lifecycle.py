@@ -1,0 +1,141 @@
+"""A hosted network is restarted, damaged, backed up and moved, and gives phones HTTPS."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import time
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+import requests
+
+from hydra_node import Client, Config, HostedNetwork, HydraError
+from hydra_node.chain.rpc.clock import chain_time
+from hydra_node.chain.rpc.hosted import access_in
+from hydra_node.devnet.chains import free_port
+from hydra_node.system import supervisor
+from tests.support.commands import PASSWORD, run_in
+from tests.support.hosting import Hosted, hosted
+from tests.support.paths import ROOT
+
+pytestmark = pytest.mark.slow
+HYDRA = 10**18
+
+
+@pytest.fixture
+def host(tmp_path: Path) -> Iterator[Hosted]:
+    with hosted(tmp_path / "host") as running:
+        yield running
+
+
+def processes_of(host: Hosted) -> list[psutil.Process]:
+    server = psutil.Process(host.network.status().pid)
+    return [server, *server.children()]
+
+
+def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Hosted, tmp_path: Path) -> None:
+    link = host.network.invite().link
+    ann = host.member(tmp_path / "ann", "ann")
+    host.network.grant("ANN", 5)
+    rpc = ann.session.reader.rpc
+    before, stopped_at = chain_time(rpc), time.monotonic()
+    family = processes_of(host)
+    family[0].kill()
+    assert not psutil.wait_procs(family[1:], timeout=60)[1], "the services end with their host"
+    assert "hydra-node host start" in run_in(host.home, "host", "status").stderr
+
+    started = run_in(host.home, "host", "start", password=None, timeout=400)
+    assert link in started.stdout and "█" in started.stdout, started.stderr
+    outage = time.monotonic() - stopped_at
+    assert ann.balance().tokens_wei == 20_005 * HYDRA
+    assert chain_time(rpc) - before < outage - 2
+    assert access_in(host.owner.config.rpc).secret.hex() not in run_in(host.home, "config", "show").stdout
+
+
+def test_a_crashed_service_with_a_damaged_wallet_is_restarted(host: Hosted) -> None:
+    _, *services = processes_of(host)
+    for file in host.folder.path.glob("*/keystore/*"):
+        file.write_text("garbage")
+    for each in services:
+        each.kill()
+    assert supervisor.poll(lambda: host.network.status().problems, 60)
+    assert supervisor.poll(lambda: not host.network.status().problems, 300), host.network.status()
+
+
+def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: Path) -> None:
+    ann = host.member(tmp_path / "ann", "ann")
+    ann.stake(123)
+    file = tmp_path / "network.zip"
+    host.network.backup(file)
+    assert file.stat().st_mode & 0o077 == 0 and ann.balance().stake_wei["trainer"] == 123 * HYDRA
+    with pytest.raises(HydraError, match="a new file"):
+        host.network.backup(file)
+    with pytest.raises(HydraError, match="already hosts"):
+        host.network.start(restore=file)
+    host.network.stop()
+
+    with hosted(tmp_path / "moved", restore=file) as moved:
+        invitation = moved.network.status().invitations[0]
+        ann.join(invitation.link)
+        assert ann.balance().stake_wei["trainer"] == 123 * HYDRA
+        assert moved.network.status().invitations[0].uses_left == invitation.uses_left
+        ann.transfer(1, moved.owner.address)
+
+        # The wallet's file is all that a member needs.
+        shutil.copytree(ann.session.keystore, tmp_path / "new" / "keystore")
+        assert Client(Config(home=tmp_path / "new"), password=PASSWORD).join(invitation.link).address == ann.address
+
+
+def test_bad_input_changes_nothing(tmp_path: Path) -> None:
+    network = HostedNetwork(Client(Config(home=tmp_path / "home"), password=PASSWORD))
+    (tmp_path / "text.zip").write_text("no archive")
+    with zipfile.ZipFile(tmp_path / "other.zip", "w") as archive:
+        archive.writestr("../escaped", "")
+    for name in ("missing.zip", "text.zip", "other.zip"):
+        with pytest.raises(HydraError, match="a file from `host backup`"):
+            network.start(restore=tmp_path / name)
+    assert not list(tmp_path.rglob("escaped")) and not (tmp_path / "home" / "host").exists()
+
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(HydraError, match=r"did not start.*port"):
+        network.start(address="127.0.0.1", port=taken.getsockname()[1], at_boot=False)
+    assert not network.stop()
+
+
+def test_the_documented_proxy_gives_phones_https(tmp_path: Path) -> None:
+    if not shutil.which("caddy"):
+        pytest.skip("Caddy is not installed; on Debian: sudo apt-get install -y caddy")
+    name = f"localhost:{free_port()}"  # for which Caddy issues a certificate of its own
+    with hosted(tmp_path / "host", public_url=f"https://{name}") as host:
+        guide = (ROOT / "docs/how-to/host.md").read_text(encoding="utf-8")
+        site = re.search(r"```caddyfile\n(.*?)```", guide, re.DOTALL)[1].replace("hydra.example.org", name)
+        # The test must neither take port 80 nor add Caddy's authority to the system's.
+        harmless = "{\nadmin off\nauto_https disable_redirects\nskip_install_trust\n}\n"
+        (tmp_path / "Caddyfile").write_text(harmless + site.replace("8480", str(host.folder.options().page_port)))
+        command = ["caddy", "run", "--config", str(tmp_path / "Caddyfile")]
+        environment = {"PATH": os.defpath, "HOME": str(tmp_path)}
+        caddy = supervisor.start("Caddy", command, tmp_path / "caddy.log", environment=environment)
+        try:
+            authority = caddy.wait_until_ready(lambda: next(tmp_path.rglob("root.crt"), None), 60)
+            link = host.network.invite().page_link
+            assert link.startswith(f"https://{name}/?pass=")
+            with requests.Session() as phone:
+                phone.trust_env, phone.verify = False, str(authority)
+
+                def opened() -> requests.Response | None:
+                    try:
+                        return phone.get(link)
+                    except requests.ConnectionError:  # the certificate is still being issued
+                        return None
+
+                assert "Secure" in caddy.wait_until_ready(opened, 60).headers["Set-Cookie"]
+                origin = {"Origin": f"https://{name}"}
+                assert json.loads(phone.get(f"https://{name}/data/campaigns", headers=origin).text)["campaigns"] == []
+                phone.cookies.clear()
+                assert phone.get(f"https://{name}/data/campaigns").status_code == 403
+        finally:
+            caddy.stop()

@@ -1,0 +1,70 @@
+"""Who gets into a hosted network."""
+
+from pathlib import Path
+
+import pytest
+
+from hydra_node.chain.rpc.greeting import Refusal
+from hydra_node.errors import HydraError
+from hydra_node.hosting.members import HostService, MemberBook
+from hydra_node.roles.participant.membership import is_valid_name
+
+CLASS, LATER = b"c" * 16, b"l" * 16
+
+
+def apply(book: MemberBook, secret: bytes, wallet: int, name: str = "ann") -> MemberBook | Refusal:
+    return book.admit(secret, name, bytes([wallet]) * 32, f"0x{wallet:040x}")
+
+
+def admitted(book: MemberBook, secret: bytes, wallet: int, name: str = "ann") -> MemberBook:
+    outcome = apply(book, secret, wallet, name)
+    assert isinstance(outcome, MemberBook)
+    return outcome
+
+
+def test_an_invitation_admits_as_many_wallets_as_it_has_uses() -> None:
+    book = admitted(admitted(MemberBook().invite(CLASS, 2, 7), CLASS, 1), CLASS, 2, "ANN")
+    assert [(each.name, each.welcome_wei) for each in book.members] == [("ann", 7), ("ANN-2", 7)]
+    assert apply(book, CLASS, 3) is Refusal.USED_INVITATION
+    assert apply(book, b"", 3) is apply(book, LATER, 3) is Refusal.INVALID_INVITATION
+
+
+def test_a_member_can_join_again_with_any_link_and_uses_up_nothing() -> None:
+    book = admitted(MemberBook().invite(CLASS, 1, 7), CLASS, 1).revoke(1).invite(LATER, 1, 7)
+    assert apply(book, CLASS, 1) == apply(book, LATER, 1) == book
+
+
+def test_a_removed_member_cannot_return_with_its_link_even_in_a_new_wallet() -> None:
+    book = admitted(admitted(MemberBook().invite(CLASS, 30, 7), CLASS, 1, "eve"), CLASS, 2)
+    page_pass = book.invitations[0].page_pass
+    assert book.admits_phone(page_pass) and not book.admits_phone("") and not book.admits_phone("\ud800")
+
+    book = book.remove("Eve")
+    assert [each.name for each in book.current] == ["ann"]
+    assert apply(book, CLASS, 1) is Refusal.REMOVED
+    assert apply(book, CLASS, 3) is Refusal.INVALID_INVITATION
+    assert not book.admits_phone(page_pass)
+    assert [each.name for each in admitted(book.invite(LATER, 1, 7), LATER, 1, "eve").current] == ["ann", "eve"]
+
+
+def test_an_account_has_one_key_and_the_services_keep_their_names() -> None:
+    book = admitted(MemberBook().invite(CLASS, 5, 7), CLASS, 1, "Validator")
+    assert book.admit(CLASS, "twin", b"k" * 32, book.members[0].account) is Refusal.INVALID_INVITATION
+    book = book.add_service(HostService.VALIDATOR, b"v" * 32, "0xv", 1)
+    assert [each.name for each in book.members] == ["Validator-2", "validator"]
+    with pytest.raises(HydraError, match="cannot work without"):
+        book.remove("validator")
+
+
+def test_a_book_survives_its_file_and_damage_is_named(tmp_path: Path) -> None:
+    book = admitted(MemberBook().invite(CLASS, 5, 20_000 * 10**18), CLASS, 1, "Zoë")
+    book.save(tmp_path / "members.json")
+    assert MemberBook.load(tmp_path / "members.json") == book
+    (tmp_path / "members.json").write_bytes(b"{")
+    with pytest.raises(HydraError, match="restore it from a backup"):
+        MemberBook.load(tmp_path / "members.json")
+
+
+def test_names_may_be_in_any_script_but_cannot_fake_an_address_or_control_a_terminal() -> None:
+    assert all(map(is_valid_name, ["Zoë", "李明", "अनुराधा", "O'Neil-2"]))
+    assert not any(map(is_valid_name, ["", " ann", "-w", "0xAb", "a\x1b[2J", "a\u202eb", "a\nb", "a" * 33, "$(x)"]))
