@@ -74,6 +74,7 @@ nav:
       - how-to/host.md
       - how-to/testnet.md
       - how-to/ipfs.md
+      - how-to/leave.md
       - how-to/faq.md
   - Reference:
       - reference/cli.md

@@ -35,7 +35,7 @@ FUNCTIONS = {
     "Settlements": "advance appeal appeal_fee cancel continue_payout is_due next_round_at round unpaid",
     "StakeManager": (
         "account_of lease_seconds limit_weight mature maturity_seconds min_validator_stake "
-        "request_withdraw stake stake_of total_weight_at withdraw"
+        "request_withdraw stake stake_of total_weight_at unbond_seconds withdraw"
     ),
     "SubmissionRegistry": (
         "check_terms commit deadlines intake invite max_bond min_submission_fee nonces open_campaign reveal revoke "

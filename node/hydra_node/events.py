@@ -129,6 +129,7 @@ class Topic(StrEnum):
     APPEALED = auto()  # paid for a jury to repeat a round
     CLAIMED = auto()  # the reward for work or data has reached the wallet
     COLLECTED = auto()  # fees, refunds and bonds have reached the wallet
+    GAS_SENT = auto()  # the amount is in the chain's native coin
     RELEASED = auto()  # stake that jobs or accusations had allocated is free again
     SENT = auto()
     STAKED = auto()
@@ -203,6 +204,19 @@ class Pending(Event, frozen=True):
     """A result that may pay this wallet becomes final at `final_at`, unless it is appealed."""
 
     final_at: int
+
+
+class Locked(Event, frozen=True):
+    """The contracts hold something for this wallet, until `until_at` at the latest if that is known."""
+
+    until_at: int | None
+
+
+class Departure(Event, frozen=True):
+    """`leave` has done what it can for now. Once nothing is `locked`, the wallet has everything back."""
+
+    locked: list[Locked]
+    tokens_wei: int
 
 
 # The node

@@ -1,6 +1,6 @@
 """Run a validator, or check a result, from Python."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Any
 
 from msgspec import Meta
@@ -89,10 +89,11 @@ def run(client: Client, *, agent_class: type[JobAgent] = JobAgent, **given: Any)
 
     async def work(report: Listener) -> None:
         # Trainers do not relay, so those behind NAT depend on validators.
-        async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED), is_protected=True) as (host, _):
+        async with node.exclusive(chain, PeerOptions(relay_limit=RELAY_SPEED), is_protected=True) as (host, me):
+            me.update(validates=True)
             text = f"validator {chain.address} at {host.address}"
             report(ValidatorStarted(text, chain.address, str(host.peer_id), str(host.address)))
-            services = Services.create(host, chain, report, device, ray)
+            services = replace(Services.create(host, chain, report, device, ray), is_retiring=me.must_retire)
             is_automatic = not (options.no_announce or session.config.announce)
             await Validator(services, node.secrets(), total, policy, agent_class, is_automatic).run()
 

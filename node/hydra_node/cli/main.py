@@ -62,6 +62,7 @@ _COMMANDS = {
     "job verify": "job.verify",
     "job wait": "job.wait",
     "join": "network.join",
+    "leave": "network.leave",
     "stake": "tokens.stake",
     "stake-and-train": "train.stake_and_train",
     "transfer": "tokens.transfer",
@@ -95,7 +96,7 @@ _SECTIONS = {
     "Get started": ("host", "join", "doctor"),
     "Sponsor a model or a dataset": ("job", "campaign", "dataset"),
     "Earn with data or compute": ("volunteer", "data", "stake-and-train", "gateway"),
-    "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "unstake"),
+    "Follow your work and pay": ("dashboard", "wallet", "balance", "claim", "leave"),
 }
 
 

@@ -15,7 +15,7 @@ from hydra_node.chain.contracts.lifecycle import NoSuchJobError
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import background
-from hydra_node.events import Deployed, Listener, ModelExported, NetworkJoined, Plan
+from hydra_node.events import Departure, Deployed, Listener, ModelExported, NetworkJoined, Plan
 from hydra_node.roles.participant import account, listing
 from hydra_node.roles.participant.account import Amount, Balance, Transaction, parse_role
 from hydra_node.roles.participant.listing import Summary
@@ -137,6 +137,23 @@ class Client:
 
         return networks.join(self.session, link, rpc, replace=replace, name=name)
 
+    def leave(self) -> Departure:
+        """Take no more work, claim all pay and refunds, and unbond and withdraw all stake. Repeat it until all is back.
+
+        It gives nothing up. A sponsor's jobs go on, a background node still reveals and serves submitted data, and a
+        validator first finishes the jobs that it has accepted. Nothing is deleted.
+
+        Returns:
+            What is still `locked`, and until when. If nothing is, the message says how to uninstall.
+
+        Raises:
+            HydraError: The wallet runs a gateway, or the chain cannot be reached. On a hosted network, whose host may
+                be gone for good, all of the wallet's processes have then stopped; elsewhere, none has.
+        """
+        from hydra_node.daemon import leaving
+
+        return leaving.leave(self.session)
+
     # The wallet's node
 
     @property
@@ -170,7 +187,12 @@ class Client:
         return account.balance(self.session.for_withdrawal())
 
     def transfer(self, amount: Amount, to: str) -> None:
-        """Send tokens to an address, or to another wallet of the keystore by its name."""
+        """Send tokens or gas to an address, or to another wallet of the keystore by its name.
+
+        Args:
+            amount: Tokens, "all" of them, an amount of the native coin such as "0.01 ETH", or "all ETH".
+            to: The recipient.
+        """
         account.transfer(self.session, amount, to)
 
     def stake(self, amount: Amount, role: RoleName = "trainer") -> None:
@@ -178,7 +200,7 @@ class Client:
         account.stake(self.session, amount, parse_role(role))
 
     def unstake(self, amount: Amount, role: RoleName = "trainer") -> int:
-        """Start to unbond stake that no job holds, and return the Unix time from which `withdraw` pays it out."""
+        """Start to unbond stake that no job holds, or "all" of it. Return the Unix time from which to `withdraw`."""
         return account.unstake(self.session.for_withdrawal(), amount, parse_role(role))
 
     def withdraw(self, role: RoleName = "trainer") -> int:

@@ -3,7 +3,6 @@
 Methods import what only they need, so that a pause takes effect without waiting for the trainer's libraries.
 """
 
-import hashlib
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -104,7 +103,7 @@ class Volunteer:
             if link or rpc or name or stake != "" or min_pay != "":
                 raise InvalidOptionError("link, rpc, name, stake and min_pay need train=True", remedy="leave them out")
             return onboarding.start_serving(self._session)
-        at_login = self._login_entry().exists()
+        at_login = background.login_entry(self._home).exists()
         return onboarding.start_training(
             self._session, link, rpc=rpc, name=name, stake=stake, min_pay=min_pay, at_login=at_login
         )
@@ -147,7 +146,7 @@ class Volunteer:
         Raises:
             HydraError: Another wallet volunteers, or there is neither a keyring nor a password file.
         """
-        entry = self._login_entry()
+        entry = background.login_entry(self._home)
         if not enabled:
             entry.remove()
             return
@@ -227,7 +226,7 @@ class Volunteer:
             processes=sorted({each.pid for each in live}),
             trainers=activity.read_all(self._home),
             paused=str(pause.current(self._home) or ""),
-            starts_at_login=self._login_entry().exists(),
+            starts_at_login=background.login_entry(self._home).exists(),
             log=folder / LOG_FILE,
         )
 
@@ -258,9 +257,4 @@ class Volunteer:
         return earnings_of(history, self._session.wallet_names(), activity.read_all(self._home))
 
     def _is_enrollment_in_use(self) -> bool:
-        return background.enrolled_pid(self._home) is not None or self._login_entry().exists()
-
-    def _login_entry(self) -> autostart.LoginEntry:
-        # Each home has its own, so that trying out another network leaves the first one's in place.
-        digest = hashlib.sha256(bytes(self._home.resolve())).hexdigest()
-        return autostart.login_entry(f"hydra-volunteer-{digest[:8]}")
+        return background.enrolled_pid(self._home) is not None or background.login_entry(self._home).exists()

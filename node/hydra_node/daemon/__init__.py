@@ -2,6 +2,7 @@
 
 Start with `background`, which starts and stops the process, and `__main__`, which is the process. `duties` reveals
 data, claims rewards and fetches results. `onboarding` stakes, and saves the `enrollment` that allows training.
+`leaving` undoes all that.
 
 Every trainer, also one in the foreground, has a `governor`. It applies the owner's limits and `pause`, and publishes
 the trainer's `activity`. These are files, so each side works whether or not the other is running.

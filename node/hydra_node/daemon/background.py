@@ -4,6 +4,7 @@ Every command imports it, so the duties and the peer-to-peer stack are imported 
 """
 
 import contextlib
+import hashlib
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -20,7 +21,7 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import ProcessRecord, find_daemon, processes, request_stop
 from hydra_node.session.session import Session
-from hydra_node.system import supervisor
+from hydra_node.system import autostart, supervisor
 from hydra_node.system.processes import python_command
 
 if TYPE_CHECKING:
@@ -41,6 +42,13 @@ class Mode(StrEnum):
 def command(home: Path, mode: Mode = Mode.ENROLLED) -> list[str]:
     """Return the daemon's command line."""
     return python_command("-m", "hydra_node.daemon", str(home), mode)
+
+
+def login_entry(home: Path) -> autostart.LoginEntry:
+    """Return the entry that starts the enrolled daemon at login, which need not exist."""
+    # Each home has its own, so that trying out another network leaves the first one's in place.
+    digest = hashlib.sha256(bytes(home.resolve())).hexdigest()
+    return autostart.login_entry(f"hydra-volunteer-{digest[:8]}")
 
 
 def spawn(session: Session, mode: Mode, password: Password | None) -> supervisor.Child:

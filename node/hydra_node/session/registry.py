@@ -3,6 +3,7 @@
     control/ID.lock   held for the life of the process, so that the operating system releases it after a crash
     control/ID.json   its `ProcessRecord`
     control/ID.stop   a request to exit
+    control/ID.retire a request to a validator to accept no further job
 
 The directory has mode 0700, and no password or key passes through it.
 """
@@ -39,6 +40,7 @@ class ProcessRecord(msgspec.Struct):
         attending: The jobs that it handles itself, and which the node therefore leaves alone.
         until_idle: Whether it exits when no duty is left.
         is_protected: Whether `volunteer stop` spares it. Others depend on a validator or a gateway.
+        validates: Whether it is a validator.
     """
 
     pid: int
@@ -49,6 +51,7 @@ class ProcessRecord(msgspec.Struct):
     attending: tuple[int, ...] = ()
     until_idle: bool = False
     is_protected: bool = False
+    validates: bool = False
 
 
 class Registration:
@@ -68,6 +71,10 @@ class Registration:
     def must_stop(self) -> bool:
         """Whether `request_stop` was called, or the data directory was deleted."""
         return self._file.with_suffix(".stop").exists() or not self._file.exists()
+
+    def must_retire(self) -> bool:
+        """Return whether `request_retirement` was called."""
+        return self._file.with_suffix(".retire").exists()
 
 
 @contextlib.contextmanager
@@ -124,6 +131,13 @@ def request_stop(folder: Path, which: Callable[[ProcessRecord], bool] = lambda _
     return asked
 
 
+def request_retirement(folder: Path) -> None:
+    """Ask the validator, if one runs, to finish its jobs and accept no others. A restart undoes this."""
+    for name, each in processes(folder).items():
+        if each.validates:
+            (folder / "control" / f"{name}.retire").touch()
+
+
 def _remove(file: Path) -> None:
-    for suffix in (".json", ".stop", ".lock"):
+    for suffix in (".json", ".stop", ".retire", ".lock"):
         filesystem.discard(file.with_suffix(suffix))

@@ -7,9 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from hydra_node import Client, Config, events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
-from tests.support.commands import Command, client_of
+from tests.support.commands import PASSWORD, Command, client_of
 
 pytestmark = pytest.mark.slow
 
@@ -92,3 +93,35 @@ def test_mistyped_address_is_rejected(hydra: Command) -> None:
         assert done.returncode == 2
         assert "is not a valid address" in done.stderr
     assert "or an address" in hydra("transfer", "1 HYDRA", "--yes", "--to", mistyped[2:]).stderr
+
+
+def test_gas_is_sent_once_even_if_the_command_is_interrupted(home: Path, hydra: Command) -> None:
+    def interrupt(event: events.Event) -> None:
+        if event.kind == "gas_sent":
+            raise KeyboardInterrupt
+
+    receiver = "0x" + "12" * 20
+    rpc = client_of(home, "me").rpc
+    with pytest.raises(KeyboardInterrupt):
+        Client(Config(home=home, wallet="me"), password=PASSWORD, on_event=interrupt).transfer("0.01 ETH", receiver)
+    command = ("transfer", "0.01eth", "--to", receiver, "--wallet", "me", "--yes")
+    assert "0.01 ETH sent" in hydra(*command).stdout
+    assert rpc.balance_of(receiver) == 10**16
+    assert hydra(*command).returncode == 0
+    assert rpc.balance_of(receiver) == 2 * 10**16
+    assert "cannot pay" in hydra("transfer", "1000000000 ETH", "--to", receiver, "--wallet", "me").stderr
+
+
+def test_a_wallet_can_be_emptied(home: Path) -> None:
+    client = Client(Config(home=home, wallet="emptied"), password=PASSWORD)
+    client.devnet.fund(client.create_wallet(), 7)
+    chain = client.session.signer
+    receiver = "0x" + "34" * 20
+    gas = client.balance().gas_wei
+    client.stake(2)
+    client.unstake("all")
+    for amount in ("all", "all", "all ETH", "all ETH"):
+        client.transfer(amount, receiver)
+    assert chain.token.balance_of(receiver) == 5 * 10**18 and client.balance().unbonding_wei["trainer"] == 2 * 10**18
+    assert chain.rpc.balance_of(receiver) > 0.99 * gas and client.balance().gas_wei < 10**15
+    assert {each.state for each in client.transactions()} == {"final"}

@@ -209,6 +209,8 @@ class JobAgent:
 
     async def _appraise(self, fee: int) -> int:
         """Return the stake that accepting allocates, if the job is worth it. The cheap checks come first."""
+        if self._services.is_retiring():
+            raise UnsuitableJobError("this validator is leaving the network")
         required = await self._call_job_view(self._client.committees.required_stake, self._me)
         self._policy.check_fee(fee, required, self._job.duration)
         await self._require_stake(required, bond=0)

@@ -83,7 +83,13 @@ class ProposedResult:
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What the judges of one validator share. `device` is where audits run, and `cluster` a Ray address."""
+    """What the judges of one validator share.
+
+    Attributes:
+        device: Where audits run.
+        cluster: A Ray address, or an empty string.
+        is_retiring: Tells whether the operator is leaving the network, so that new jobs must be declined.
+    """
 
     watch: Watch
     host: Host
@@ -91,6 +97,7 @@ class Services:
     report: Listener
     device: str = "cpu"
     cluster: str = ""
+    is_retiring: Callable[[], bool] = lambda: False
     workers: Workers = field(default_factory=Workers)
     appealing: asyncio.Lock = field(default_factory=asyncio.Lock)
     collecting: asyncio.Lock = field(default_factory=asyncio.Lock)

@@ -189,6 +189,9 @@ class StakeManager(Contract):
     def total_weight_at(self, time: int) -> int:
         return self.view("totalWeightAt", time)
 
+    def unbond_seconds(self) -> int:
+        return self.view("unbondSeconds")
+
     def withdraw(self, role: Role, *, key: str | None = None) -> Receipt:
         return self.send("withdraw", role, key=key)
 

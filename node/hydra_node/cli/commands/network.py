@@ -1,4 +1,4 @@
-"""`hydra-node deploy`, `invite` and `join`: start a network, and pass its settings to other machines."""
+"""`hydra-node deploy`, `invite`, `join` and `leave`: start a network, and come and go as its member."""
 
 from pathlib import Path
 from typing import Annotated
@@ -72,3 +72,14 @@ def join(
     Example: hydra-node join hydra://join/LINK
     """
     client.join(read_link(link), rpc=take_link_rpc(context, client), name=name, replace=replace)
+
+
+def leave(client: Client) -> None:
+    """Leave the network with your stake and pay.
+
+    Stops taking work, claims, unbonds and withdraws, and says what is still locked and until when. Repeat it until
+    nothing is; it then says how to uninstall. It cancels no job, forfeits no bond and deletes nothing.
+
+    Example: hydra-node leave
+    """
+    client.leave()

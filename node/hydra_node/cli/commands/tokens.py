@@ -20,12 +20,14 @@ def stake(amount: AmountArgument, role: RoleOption = "trainer", *, client: Clien
 
 
 def unstake(
-    amount: Annotated[str, typer.Argument(help="Amount to unbond. Omit it to withdraw unbonded stake.")] = "",
+    amount: Annotated[str, typer.Argument(help="Amount to unbond, or all. Omit it to withdraw unbonded stake.")] = "",
     role: RoleOption = "trainer",
     *,
     client: Client,
 ) -> None:
     """Start unbonding stake, or withdraw unbonded stake.
+
+    To get everything back, use `hydra-node leave`.
 
     Example: hydra-node unstake 100 ; later: hydra-node unstake
     """
@@ -36,11 +38,11 @@ def unstake(
 
 
 def transfer(
-    amount: AmountArgument,
+    amount: Annotated[str, typer.Argument(help='Tokens, such as 100 or all; or gas, such as "0.01 ETH" or "all ETH".')],
     to: Annotated[str, typer.Option(help="Recipient: a local wallet name or an address.")],
     client: Client,
 ) -> None:
-    """Send tokens to another account.
+    """Send tokens or gas to another account.
 
     Example: hydra-node transfer 5 --to friend
     """

@@ -157,7 +157,7 @@ def stop(
     """
     volunteer = client.volunteer
     was_running = volunteer.stop()
-    text = "the daemon is stopped, and will not start at login; for your pay and stake, see: hydra-node balance"
+    text = "the daemon is stopped, and will not start at login; to get your pay and stake back: hydra-node leave"
     output.event("volunteer_stopped", text, was_running=was_running)
     if forget_password:
         volunteer.forget_password()

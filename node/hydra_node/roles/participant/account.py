@@ -2,19 +2,21 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
-from hydra_node.chain.amounts import Currency, format_coin
+from hydra_node.chain.amounts import ETHER, Currency, format_coin
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts import actions
+from hydra_node.chain.contracts.base import require_sender
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import advance, display_name
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Role
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.tx.outbox import Outbox, TxState
-from hydra_node.chain.tx.sender import outbox_path
+from hydra_node.chain.tx.sender import Sender, outbox_path
 from hydra_node.chain.tx.tracking import Tracker
-from hydra_node.chain.tx.transactions import funding_remedy
+from hydra_node.chain.tx.transactions import InsufficientFundsError, funding_remedy
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy, Event, Listener, Notice, Pending, TokensMoved, Topic, Unstaking
 from hydra_node.protocol.jobs.registration import release_ended
@@ -90,6 +92,10 @@ def positive_amount(amount: Amount, currency: Currency) -> int:
     return wei
 
 
+def _means_all(amount: Amount, currency: Currency) -> bool:
+    return str(amount).lower().split() in (["all"], ["all", currency.symbol.lower()])
+
+
 def job_name(client: ChainClient, number: int) -> str:
     """Return what users call a job, such as "campaign 1" or "job 2"."""
     return display_name(client.escrow.job(number).kind, number)
@@ -112,7 +118,7 @@ def confirm_stake(session: Session, client: ChainClient, role: Role, stake: Amou
     return wei
 
 
-# Each of the next three reports its result within `operation`. If that fails, repeating the call pays nothing more.
+# Staking, unstaking and each transfer report within `operation`. If that fails, repeating the call pays nothing more.
 
 
 def stake(session: Session, amount: Amount, role: Role) -> None:
@@ -131,9 +137,9 @@ def stake(session: Session, amount: Amount, role: Role) -> None:
 def unstake(session: Session, amount: Amount, role: Role) -> int:
     client = session.signer
     name = role.name.lower()
-    wei = positive_amount(amount, client.currency)
+    wanted = None if _means_all(amount, client.currency) else positive_amount(amount, client.currency)
     session.report(_CHAIN)
-    _require_unallocated(client, role, wei)
+    wei = _require_unallocated(client, role, wanted)
     with client.operation():
         ready = client.stakes.request_withdraw(role, wei).event(events.WithdrawRequested).ready_at
         then = f"hydra-node unstake --role {name} --wallet {session.wallet_name}"
@@ -145,16 +151,78 @@ def unstake(session: Session, amount: Amount, role: Role) -> int:
 
 def transfer(session: Session, amount: Amount, to: str) -> None:
     receiver = session.address_of(to)
+    # A token may call itself ETH. All of its amounts are then shown so, and must mean the token here too.
+    if _symbol_of(amount) == ETHER.symbol != session.signer.currency.symbol.upper():
+        _transfer_gas(session, amount, receiver)
+    else:
+        _transfer_tokens(session, amount, receiver)
+
+
+def _transfer_tokens(session: Session, amount: Amount, receiver: str) -> None:
     client = session.signer
-    wei = positive_amount(amount, client.currency)
+    key = None
+    if _means_all(amount, client.currency):
+        key = client.token.next_key("transfer-all")  # which first completes an interrupted run
+        _require_nothing_pending(require_sender(client.sender, "a transfer"))
+        wei = client.token.balance_of(client.address)
+        if not wei:
+            session.note(f"{client.address} has no {client.currency.symbol} left to send")
+            return
+    else:
+        wei = positive_amount(amount, client.currency)
     tokens = client.currency.format(wei, "exact")
     require_tokens(client, wei)
     warn_if_unfunded(session, receiver)
     session.confirm(f"Send {tokens} from {client.address} to {receiver}?")
     session.report(_CHAIN)
     with client.operation():
-        actions.transfer(client, receiver, wei)
+        actions.transfer(client, receiver, wei, key)
         session.report(TokensMoved(f"{tokens} sent to {receiver}", Topic.SENT, wei))
+
+
+def _symbol_of(amount: Amount) -> str:
+    """Return the currency that an amount such as "5 eth" or "all ETH" names, in capitals."""
+    return str(amount).upper().strip().removeprefix("ALL ").lstrip("0123456789. ")
+
+
+def _transfer_gas(session: Session, amount: Amount, receiver: str) -> None:
+    client = session.signer
+    sender = require_sender(client.sender, "a transfer")
+    if session.host_key is not None:
+        raise InvalidOptionError("a hosted network's gas is free, and worth nothing", remedy="send tokens instead")
+    key = None
+    warning = ""
+    if _means_all(amount, ETHER):
+        key = sender.next_key("transfer-all-gas")  # which first completes an interrupted run
+        _require_nothing_pending(sender)
+        wei = actions.spare_gas(client, receiver)
+        if not wei:
+            session.note(f"{client.address} has no more ether than it would cost to send")
+            return
+        warning = " The wallet can then neither claim, withdraw nor send tokens."
+    else:
+        wei = positive_amount(amount, ETHER)
+        if wei > client.rpc.balance_of(client.address) and not sender.recently_interrupted():  # as in `require_tokens`
+            raise InsufficientFundsError(client.deployment.chain_id, client.address, format_coin(wei, "exact"))
+    ether = format_coin(wei, "exact")
+    session.confirm(f"Send {ether} from {client.address} to {receiver}?{warning}")
+    session.report(_CHAIN)
+    with client.operation():
+        client.send(actions.gas_transfer(receiver, wei), key=key)
+        session.report(TokensMoved(f"{ether} sent to {receiver}", Topic.GAS_SENT, wei))
+
+
+def _require_nothing_pending(sender: Sender) -> None:
+    """Raise HydraError if a transaction is on its way, so that "all" would count what that is about to spend.
+
+    The transfer could then not be paid for. It would stay signed, and take whatever reaches the wallet later.
+    """
+    for entry in sender.outbox.unsettled():
+        if entry.state is TxState.SENT:
+            raise HydraError(
+                f"transaction {entry.number} ({entry.call.title}) is still pending",
+                remedy=f"wait for it, or run: hydra-node tx cancel {entry.number}",
+            )
 
 
 def withdraw(session: Session, role: Role) -> int:
@@ -187,8 +255,12 @@ def cancel_transaction(session: Session, number: int) -> None:
     sender.cancel(number)
 
 
-def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
-    """Release the stake and bonds that can be. Raises InvalidOptionError if less than `wei` is then free."""
+def _require_unallocated(client: ChainClient, role: Role, wei: int | None) -> int:
+    """Release the stake and bonds that can be, and return `wei`, or for None all that is then free.
+
+    Raises:
+        InvalidOptionError: Less than `wei` is free, or nothing.
+    """
     client.history.refresh()
     for job in {event.job_id for event in client.history.find(events.Allocated, role=role, operator=client.address)}:
         advance(client, job)
@@ -196,13 +268,14 @@ def _require_unallocated(client: ChainClient, role: Role, wei: int) -> None:
     release_ended(client)
     account = client.stakes.account_of(role, client.address)
     free = account.active - account.allocated
-    if wei > free:
+    if not free or (wei or 0) > free:
         raise InvalidOptionError(
             f"of {client.currency.format(account.active)} staked, "
             f"{client.currency.format(account.allocated)} is allocated to running jobs",
             expected=f"at most {client.currency.format(free)} to unbond",
             remedy="a job frees its stake when it ends; before training begins, see: hydra-node job leave --help",
         )
+    return wei or free
 
 
 def balance(session: Session) -> Balance:
@@ -273,6 +346,29 @@ def format_withdrawal(role: str, wallet: str, amount: int, ready_at: int, now: i
 
 
 def claim(session: Session) -> int:
+    client = session.signer
+    claimed = claim_available(session)
+    pending = _pending_results(client, client.address)
+    for each in pending:
+        session.report(each)
+    if claimed.unreadable:
+        raise HydraError(_fetch_failure(client, claimed.unreadable), remedy="claim again in a minute")
+    if not (claimed.paid or claimed.released or pending):
+        text = "nothing to claim; work is paid once validators have confirmed it"
+        session.report(Notice(text, Topic.NOTHING_TO_CLAIM))
+    return claimed.paid
+
+
+class Claim(NamedTuple):
+    """The wei that a claim has `paid` and the stake that it has `released`, and the jobs whose rewards no peer had."""
+
+    paid: int
+    released: int
+    unreadable: Sequence[int]
+
+
+def claim_available(session: Session) -> Claim:
+    """Collect the wallet's rewards, fees and refunds, free the stake of ended jobs, and report each amount."""
     from hydra_node.protocol.claims import Rewards, claim_everything
 
     client = session.signer
@@ -292,15 +388,7 @@ def claim(session: Session) -> int:
     released = _release_stake(client)
     if released:
         session.report(TokensMoved(f"{show(released)} of stake is free again", Topic.RELEASED, released))
-    pending = _pending_results(client, client.address)
-    for each in pending:
-        session.report(each)
-    if paid.unreadable:
-        raise HydraError(_fetch_failure(client, paid.unreadable), remedy="claim again in a minute")
-    if not (paid.amounts or collected or released or pending):
-        text = "nothing to claim; work is paid once validators have confirmed it"
-        session.report(Notice(text, Topic.NOTHING_TO_CLAIM))
-    return sum(paid.amounts.values()) + collected
+    return Claim(sum(paid.amounts.values()) + collected, released, paid.unreadable)
 
 
 def _release_stake(client: ChainClient) -> int:

@@ -104,10 +104,10 @@ class JobEarnings:
     def raise_if_banned(self) -> None:
         if self.is_banned:
             offense = self.statement.offense or "failed an audit"
-            unstake = self._client.command("unstake")
+            leave = self._client.command("leave")
             raise BannedError(
                 f"{self._client.address} was banned from job {self._job_id} and slashed: it {offense}",
-                remedy=f"check this machine's hardware; withdraw the remaining stake with: {unstake}",
+                remedy=f"check this machine's hardware; withdraw the remaining stake with: {leave}",
             )
 
     async def review(self, proposed: ResultProposed) -> None:
