@@ -73,8 +73,8 @@ export const panel = (title, ...body) => h("section", { class: "panel" }, h("h2"
 export const tile = (name, value, note) =>
   h("div", {}, h("dt", {}, name), h("dd", { class: "value" }, value), h("dd", { class: "quiet" }, note));
 
-/** POST to the server, as a button does. Errors carry its user-facing message. */
-export async function post(path) {
-  const response = await fetch(path, { method: "POST" });
+/** POST to the server, as a button does, with `data` as JSON if there is any. Errors carry its user-facing message. */
+export async function post(path, data) {
+  const response = await fetch(path, { method: "POST", body: JSON.stringify(data) });
   if (!response.ok) throw new Error(await response.text());
 }

@@ -2,6 +2,7 @@
 
 import { facts, h, nothing, panel, post, show, table, tile } from "./dom.js";
 import { amount, count, phase, size, when } from "./format.js";
+import "./limits.js";
 
 const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 const advice = (text, command) => nothing([text, " ", h("code", {}, `hydra-node volunteer ${command}`)]);
@@ -51,7 +52,7 @@ function details({ limits, disk_limit: diskLimit, messages }) {
   return h(
     "div",
     { class: "columns" },
-    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)]), advice("To change them, see", "limits --help")),
+    panel("Limits", facts(...pairs, ["Disk", size(diskLimit * 1e9)])),
     panel("Latest messages", facts(...lines)),
   );
 }
