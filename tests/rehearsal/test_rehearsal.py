@@ -52,6 +52,7 @@ from tests.rehearsal.mishaps import Mishap, Mishaps
 from tests.support.browser import require_browser
 from tests.support.chain.drand import PUBLIC_KEY
 from tests.support.chain.faults import HOSTED_FAULTS
+from tests.support.growth import MAX_SLOPES, slope
 from tests.support.paths import ROOT
 from tests.support.seeds import SEED
 
@@ -60,6 +61,8 @@ STAGE_SECONDS = 2400  # catches hangs, which nodes that keep reporting outages w
 CAMPAIGN = 1
 MIN_JOBS = 3
 MAX_GROWTH = 1.1
+NOISE = {"memory": 12e6, "threads": 4, "open_files": 3}
+"""By how much two measurements of a machine may differ without a leak. More jobs make the test of the slope sharper."""
 SUBMITTED_ROWS = 30
 CHECKS_OF_THE_CHAIN = ("chain", "history", "logs", "transactions", "seeds", "clock", "fees", "balance")
 *STAYING, LEAVING = VALIDATORS
@@ -295,6 +298,14 @@ class Rehearsal:
         }
         self.say("since the second job: " + ", ".join(f"{name} {ratio - 1:+.0%}" for name, ratio in growth.items()))
         assert max(growth.values()) <= MAX_GROWTH
+
+        # A share of the total hides a steady leak in a large process. The first job also loads libraries.
+        for machine in set(DAEMONS).difference(FRAGILE):
+            series = [footprints[machine] for footprints in self.footprints[1:]]
+            for name, noise in NOISE.items():
+                values = [getattr(footprint, name) for footprint in series]
+                limit = MAX_SLOPES[name] + noise / (len(values) - 1)
+                assert slope(values) <= limit, f"{machine.name}'s {name} grows from job to job: {values}"
 
     @property
     def client(self) -> ChainClient:

@@ -3,7 +3,7 @@
 import json
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path, PureWindowsPath
@@ -20,6 +20,7 @@ from tests.support.hosting import hosted
 from tests.support.paths import ROOT
 
 WINE = ROOT / "build" / "windows"
+NODE = ("-m", "hydra_node")
 # As the Task Manager does it: only the process itself is killed, so its children must end by themselves.
 KILL = """
 import sys, pathlib, psutil
@@ -56,9 +57,9 @@ class WindowsUser:
         return [json.loads(line) for line in output.splitlines()]
 
     @contextmanager
-    def killed_after(self, *arguments: str) -> Iterator[IO[str] | None]:
-        """Start a command, yield its output, and kill it."""
-        with self._start(*arguments) as process:
+    def killed_after(self, *arguments: str, launcher: Sequence[str] = NODE) -> Iterator[IO[str] | None]:
+        """Start a command, yield its output, and kill it. The `launcher` is what Python runs."""
+        with self._start(*arguments, launcher=launcher) as process:
             try:
                 yield process.stdout
             finally:
@@ -70,9 +71,9 @@ class WindowsUser:
         subprocess.run([self.python, "-c", KILL, on_windows(node.folder)], check=True)
 
     @contextmanager
-    def _start(self, *arguments: str) -> Iterator[subprocess.Popen[str]]:
+    def _start(self, *arguments: str, launcher: Sequence[str] = NODE) -> Iterator[subprocess.Popen[str]]:
         environment = {**os.environ, "HYDRA_HOME": on_windows(self.home), "HYDRA_PASSWORD": PASSWORD}
-        command = [str(self.python), "-m", "hydra_node", *arguments, "--json"]
+        command = [str(self.python), *launcher, *arguments, "--json"]
         with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, encoding="utf-8") as process:
             try:
                 yield process

@@ -1,6 +1,7 @@
 """Each role on Windows, with a validator and another trainer on Linux."""
 
 import os
+import threading
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,8 +10,10 @@ from safetensors.numpy import load_file
 
 from hydra_node.client.client import Client
 from hydra_node.session.config import Config
+from hydra_node.session.node import WalletNode
 from hydra_node.system.processes import KILL
-from tests.support.commands import Event, run_in, save, until
+from tests.support.commands import PASSWORD, Event, run_in, save, until
+from tests.support.growth import WATCHER, Watched, check_growth
 from tests.windows.conftest import WindowsUser, on_windows
 
 pytestmark = pytest.mark.timeout(1500)
@@ -45,6 +48,20 @@ def test_a_trainer_is_killed_returns_and_is_paid(linux: Path, join: Join, tmp_pa
 
     assert total(after, "step", "share") > 0
     assert token.balance_of(address) - funds >= total(after, "claimed", "amount_wei") > 0
+
+
+@pytest.mark.timeout(3000)
+def test_a_trainer_does_not_grow_from_job_to_job(linux: Path, join: Join, tmp_path: Path) -> None:
+    user = join("python-base")
+    sponsor = Client(Config.load(home=linux), password=PASSWORD)
+    sponsor.volunteer.start(train=False)  # which leaves every job to the trainer on Windows
+    folder = WalletNode(Client(Config.load(home=user.home)).session).folder
+    trainer = Watched("the trainer", user.home, folder, tmp_path / "watched", is_under_wine=True)
+    launcher = (on_windows(WATCHER), on_windows(trainer.mailbox), "hydra_node")
+    train = ("stake-and-train", "--follow", "--stake", "400", "--on-battery", "--yes")
+    with user.killed_after(*train, launcher=launcher) as output:
+        threading.Thread(target=list, args=(output,), daemon=True).start()  # or a full pipe would block the trainer
+        check_growth(sponsor, [trainer], tmp_path)
 
 
 def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path) -> None:

@@ -4,7 +4,6 @@ import asyncio
 import contextvars
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, TypeVar
 
@@ -17,6 +16,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Listener, Notice
 from hydra_node.events import Topic as CommonTopic
+from hydra_node.system.threads import ShrinkingPool
 
 TICK_SECONDS = 0.5  # between an agent's looks at its peers and its own work, which need no request
 SEED_RETRY_SECONDS = 1.0
@@ -39,7 +39,7 @@ class Watch:
         self._final_time = 0  # of the latest block that is known to be final, and whose events are known to be complete
         self._final_at_head = (-1, 0)  # a head, and the time of the block that was final below it
         self._updated = asyncio.Condition()
-        self._threads = ThreadPoolExecutor(CHAIN_THREADS, "chain")
+        self._threads = ShrinkingPool(CHAIN_THREADS, "chain")
 
     async def call(self, function: Callable[..., T], /, *args: Any) -> T:
         """Run a blocking chain call in a pool that judges never use, so that no job can delay a vote."""

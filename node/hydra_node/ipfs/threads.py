@@ -7,16 +7,17 @@ needed that pool too, enough simultaneous callers would deadlock it.
 import asyncio
 import contextvars
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import ParamSpec, TypeVar
 
+from hydra_node.system.threads import ShrinkingPool
+
 MAX_THREADS = 16
-"""The threads for block store I/O. Few suffice, since writers take turns at a lock, and each thread keeps its stack."""
+"""The threads for block store I/O. Few suffice, since writers take turns at a lock."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
-_pool = ThreadPoolExecutor(MAX_THREADS, "store")
+_pool = ShrinkingPool(MAX_THREADS, "store")
 
 
 async def to_store_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:

@@ -10,8 +10,9 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
+
+from hydra_node.system.threads import ShrinkingPool
 
 log = logging.getLogger(__name__)
 
@@ -91,5 +92,5 @@ def _factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 def run(main: Coroutine[Any, Any, _T]) -> _T:
     """Run a coroutine like `asyncio.run`, on uvloop if available."""
     with asyncio.Runner(loop_factory=_factory()) as runner:
-        runner.get_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS, "asyncio"))
+        runner.get_loop().set_default_executor(ShrinkingPool(MAX_THREADS, "asyncio"))
         return runner.run(main)

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 
@@ -28,6 +27,7 @@ from hydra_node.runner.accusations import Judgment
 from hydra_node.system import filesystem
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
+from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import sandboxed, settlement, workbench
 from hydra_validator.audit.backlog import Sampling
 from hydra_validator.audit.member import CommitteeMember
@@ -54,7 +54,7 @@ class TrainingJudge(Judge):
         self._round: TrainingRound | None = None
         self._samples_per_s = 0.0
         self._member: CommitteeMember | None = None
-        self._loading = ThreadPoolExecutor(2, "inputs")  # a sponsor can make these threads wait
+        self._loading = ShrinkingPool(2, "inputs")  # a sponsor can make these threads wait
 
     async def run(self) -> None:
         """Recover bonds after each final round, and delete what the job no longer needs."""

@@ -8,7 +8,7 @@ import contextlib
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from functools import partial
 from typing import TypeVar
 
@@ -42,6 +42,7 @@ from hydra_node.runner.accusations import Judgment
 from hydra_node.runner.journal import Journal, PeerJournals, UnavailableError, protocol_of
 from hydra_node.system.sandbox.confinement import Grant, Reach
 from hydra_node.system.sandbox.process import CallLimits, CouldNotCheckError, Sandbox, start_in_advance
+from hydra_node.system.threads import ShrinkingPool
 from hydra_validator.audit import sandboxed
 from hydra_validator.audit.replay_queue import ReplayQueue
 from hydra_validator.committee.files import read_chunks
@@ -194,7 +195,7 @@ class Workbench:
         self._replay_limits = services.workers.limits(estimate.REPLAY_SHARE * window)
         self._wasted_seconds = defaultdict[str | None, float](float)  # on replays that failed, by `_accusing_member`
         # Not the default executor: these threads wait for the embedded storage node, which runs on that one.
-        self._transfers = ThreadPoolExecutor(TRANSFER_THREADS, "evidence")
+        self._transfers = ShrinkingPool(TRANSFER_THREADS, "evidence")
 
     async def compute(self, subject: str, call: partial[T], limits: CallLimits | None = None) -> T:
         """Call a function of `sandboxed` in the sandbox that has the model. See `Workers.run`."""

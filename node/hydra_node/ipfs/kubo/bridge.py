@@ -9,7 +9,6 @@ import contextlib
 import itertools
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
 from typing import Protocol, TypeVar
@@ -27,6 +26,7 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient, check_api_address
 from hydra_node.ipfs.threads import to_store_thread
+from hydra_node.system.threads import ShrinkingPool
 
 POLL_SECONDS = 1.0
 RESYNC_POLLS = 60
@@ -72,7 +72,7 @@ class KuboBridge:
         self._local = IpfsClient(api, timeout=REQUEST_SECONDS, offline=True)
         self._network = IpfsClient(api, timeout=SEARCH_SECONDS)
         # Separate pools, so that searches for absent content do not delay what Kubo has.
-        self._threads = {client: ThreadPoolExecutor(8, "kubo") for client in (self._local, self._network)}
+        self._threads = {client: ShrinkingPool(8, "kubo") for client in (self._local, self._network)}
         self._search_delay = SEARCH_DELAY
         self._published: set[Cid] | None = None
         self._unavailable = False

@@ -3,10 +3,10 @@
 import asyncio
 import weakref
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from hydra_node.p2p.identity import PeerId
+from hydra_node.system.threads import ShrinkingPool
 
 T = TypeVar("T")
 
@@ -20,7 +20,7 @@ class HandlerThreads:
     """
 
     def __init__(self, protocol: str, subnet: Callable[[PeerId], str], *, threads: int, share: int = 1) -> None:
-        self._pool = ThreadPoolExecutor(threads, protocol)
+        self._pool = ShrinkingPool(threads, protocol)
         self._subnet = subnet
         self._share = share
         self._turns: weakref.WeakValueDictionary[str, asyncio.Semaphore] = weakref.WeakValueDictionary()
