@@ -268,9 +268,9 @@ def unallocated_stake(client: ChainClient) -> int:
     return account.active - account.allocated
 
 
-def allocations(history: EventStore, wallet: str) -> Mapping[int, int]:
-    """Return the wei of a wallet's trainer stake that each job holds, for the jobs that hold any."""
-    return history.fold(_ALLOCATIONS, role=Role.TRAINER, operator=wallet)
+def allocations(history: EventStore, wallet: str, role: Role = Role.TRAINER) -> Mapping[int, int]:
+    """Return the wei of a wallet's stake in a role that each job holds, for the jobs that hold any."""
+    return history.fold(_ALLOCATIONS, role=role, operator=wallet)
 
 
 def _allocate(

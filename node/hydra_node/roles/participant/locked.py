@@ -1,6 +1,5 @@
 """What the contracts still hold for a wallet, and how it gets back all that is free. `hydra-node leave` uses this."""
 
-from collections import Counter
 from collections.abc import Iterable
 from enum import StrEnum, auto
 
@@ -32,7 +31,7 @@ def open_parts(client: ChainClient) -> list[tuple[int, Part]]:
     history = client.history
     me = client.address
     history.refresh()
-    allocated = {role: _allocations(client, role) for role in Role}
+    allocated = {role: registration.allocations(history, me, role) for role in Role}
     parts = []
     for job, opened in running_jobs(history).items():
         commits = history.find(events.Committed, job_id=job)
@@ -41,24 +40,12 @@ def open_parts(client: ChainClient) -> list[tuple[int, Part]]:
         has_part = {
             Part.SPONSOR: opened.sponsor == me,
             Part.CONTRIBUTOR: any(me in (each.payer, each.contributor) for each in commits),
-            Part.TRAINER: allocated[Role.TRAINER][job] > 0,
-            Part.VALIDATOR: allocated[Role.VALIDATOR][job] > 0 or has_voted,
+            Part.TRAINER: job in allocated[Role.TRAINER],
+            Part.VALIDATOR: job in allocated[Role.VALIDATOR] or has_voted,
             Part.CHALLENGER: bool(history.find(events.Appealed, job_id=job, challenger=me)),
         }
         parts += [(job, part) for part in Part if has_part[part]]
     return parts
-
-
-def _allocations(client: ChainClient, role: Role) -> Counter[int]:
-    """Return the wei of the wallet's stake that each job holds."""
-    held = Counter[int]()
-    for allocated in client.history.find(events.Allocated, role=role, operator=client.address):
-        held[allocated.job_id] += allocated.amount
-    for released in client.history.find(events.Released, role=role, operator=client.address):
-        held[released.job_id] -= released.amount
-    for slashed in client.history.find(events.Slashed, role=role, operator=client.address):
-        held[slashed.job_id] -= slashed.amount
-    return held
 
 
 def is_worth_unbonding(stake: Account, now: int, unbond_seconds: int) -> bool:
@@ -81,9 +68,9 @@ def recover(session: Session) -> list[Locked]:
     for job in {job for job, _ in open_parts(client)}:
         lifecycle.advance(client, job)  # its validators may be gone
     client.history.refresh()
-    for job in {each.job_id for each in client.history.find(events.TrainerJoined, trainer=client.address)}:
+    for job in running_jobs(client.history):
         # To leave a job that has begun would free no stake, and could cost the pay for steps that await a certificate.
-        if job in running_jobs(client.history):
+        if registration.has_applied(client, job):
             registration.leave_if_unused(client, job)
 
     unreadable = account.claim_available(session).unreadable
@@ -118,9 +105,10 @@ def _describe_part(client: ChainClient, job: int, part: Part) -> Locked:
         case Part.CONTRIBUTOR:
             what = "the bond and the pay for your data"
         case Part.TRAINER:
-            what = f"{show(_allocations(client, Role.TRAINER)[job])} of trainer stake, and any pay that is not final"
+            held = registration.allocations(client.history, client.address, Role.TRAINER).get(job, 0)
+            what = f"{show(held)} of trainer stake, and any pay that is not final"
         case Part.VALIDATOR:
-            held = _allocations(client, Role.VALIDATOR)[job]
+            held = registration.allocations(client.history, client.address, Role.VALIDATOR).get(job, 0)
             what = f"{show(held)} of validator stake, and your fee" if held else "your fee as a juror"
         case Part.CHALLENGER:
             what = "whatever your appeal wins"
