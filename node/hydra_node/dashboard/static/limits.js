@@ -3,7 +3,11 @@
 import { at, h, nothing, post, show } from "./dom.js";
 
 const PATH = "/machine/limits";
-const label = (name) => name.replace(/^cpu/, "CPU").replace(/^./, (first) => first.toUpperCase()).replace("_", " ");
+const label = (name) =>
+  name
+    .replace(/^cpu/, "CPU")
+    .replace(/^./, (first) => first.toUpperCase())
+    .replace("_", " ");
 
 function control({ name, value, choices, default: usual }) {
   const attributes = { id: `limit-${name}`, name, "aria-describedby": `limit-${name}-help` };
@@ -57,7 +61,9 @@ async function open() {
   };
   show(
     "limits-form",
-    nothing("A running trainer adopts these within seconds, unless a flag or variable overrides them. Empty a field to restore its default."),
+    nothing(
+      "A running trainer adopts these within seconds, unless a flag or variable overrides them. Empty a field to restore its default.",
+    ),
     h(
       "form",
       { submit },
@@ -69,5 +75,6 @@ async function open() {
 
 at("limits").addEventListener("toggle", ({ target }) => {
   if (!target.open) show("limits-form");
-  else open().catch((error) => show("limits-form", h("p", { class: "bad" }, `Cannot read the limits: ${error.message}`)));
+  else
+    open().catch((error) => show("limits-form", h("p", { class: "bad" }, `Cannot read the limits: ${error.message}`)));
 });

@@ -359,7 +359,7 @@ def claim(session: Session) -> int:
     return claimed.paid
 
 
-class Claim(NamedTuple):
+class ClaimOutcome(NamedTuple):
     """The wei that a claim has `paid` and the stake that it has `released`, and the jobs whose rewards no peer had."""
 
     paid: int
@@ -367,7 +367,7 @@ class Claim(NamedTuple):
     unreadable: Sequence[int]
 
 
-def claim_available(session: Session) -> Claim:
+def claim_available(session: Session) -> ClaimOutcome:
     """Collect the wallet's rewards, fees and refunds, free the stake of ended jobs, and report each amount."""
     from hydra_node.protocol.claims import Rewards, claim_everything
 
@@ -388,7 +388,7 @@ def claim_available(session: Session) -> Claim:
     released = _release_stake(client)
     if released:
         session.report(TokensMoved(f"{show(released)} of stake is free again", Topic.RELEASED, released))
-    return Claim(sum(paid.amounts.values()) + collected, released, paid.unreadable)
+    return ClaimOutcome(sum(paid.amounts.values()) + collected, released, paid.unreadable)
 
 
 def _release_stake(client: ChainClient) -> int:
