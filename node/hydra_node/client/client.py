@@ -152,7 +152,7 @@ class Client:
         """
         from hydra_node.daemon import leaving
 
-        return leaving.leave(self.session)
+        return leaving.leave(self.session.for_withdrawal())
 
     # The wallet's node
 

@@ -27,7 +27,6 @@ _STOPPING = Busy("stopping; a trainer first hands its last steps over to the val
 
 def leave(session: Session) -> Departure:
     """Stop the wallet's work, recover its tokens, and report what is left. See `Client.leave`."""
-    folder = WalletNode(session).folder
     _require_no_gateway(session)
     session.unlock()  # with a wrong password, nothing could take over the duties of what is stopped below
     client = _connect(session)
@@ -35,20 +34,12 @@ def leave(session: Session) -> Departure:
     session.confirm(f"Take no more work with {client.address}, and unbond all of its stake?")
 
     session.report(_STOPPING)
-    request_retirement(folder)
-    is_enrolled = _is_enrolled(session, client)
-    with background.warning_if_lost(session):
-        if is_enrolled:
-            _stop_volunteer(session)
-        background.stop(folder, lambda each: each.rank is Rank.EXCLUSIVE and not each.is_protected)  # a trainer
-        if not _needs_node(client):
-            background.stop(folder, lambda each: not each.is_protected)
-        # Asked again, since a command may have committed data just before it stopped.
-        if _needs_node(client):
-            background.ensure_running(session)
-            session.note("a background node still serves your jobs and data; keep this computer on until they end")
-        elif is_enrolled:
-            background.login_entry(session.config.home).remove()
+    request_retirement(WalletNode(session).folder)
+    if client.deployment.is_older and _needs_node(client):
+        # This release could start no node in place of one that it stopped.
+        session.note("warning: your open jobs or data need a node of the network's own release, so keep one running")
+    else:
+        _stop_all_but_duties(session, client)
 
     remaining = locked.recover(session)
     _stop_idle_validator(session, client)
@@ -110,6 +101,24 @@ def _is_enrolled(session: Session, client: ChainClient | None) -> bool:
         return False
     # Without a client, the network is hosted, and the address is valid nowhere else.
     return client is None or enrollment.escrow == client.escrow.address
+
+
+def _stop_all_but_duties(session: Session, client: ChainClient) -> None:
+    """Stop the trainer, and also the node and its start at login unless a job needs them. A validator is spared."""
+    folder = WalletNode(session).folder
+    is_enrolled = _is_enrolled(session, client)
+    with background.warning_if_lost(session):
+        if is_enrolled:
+            _stop_volunteer(session)
+        background.stop(folder, lambda each: each.rank is Rank.EXCLUSIVE and not each.is_protected)
+        if not _needs_node(client):
+            background.stop(folder, lambda each: not each.is_protected)
+        # Asked again, since a command may have committed data just before it stopped.
+        if _needs_node(client):
+            background.ensure_running(session)
+            session.note("a background node still serves your jobs and data; keep this computer on until they end")
+        elif is_enrolled:
+            background.login_entry(session.config.home).remove()
 
 
 def _stop_volunteer(session: Session) -> None:

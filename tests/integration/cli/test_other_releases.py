@@ -109,6 +109,20 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
     assert before.token.balance_of(wallet.address) == funds - spent_on_fee + 5 * HYDRA - 60 * HYDRA
 
 
+def test_an_older_network_can_be_left(network: Computers) -> None:
+    user = network.add("user")
+    before = network.client_of(WalletStore(user.home / "keystore", kdf=Kdf.LIGHT).load("me", PASSWORD))
+    funds = before.token.balance_of(before.address)
+    actions.stake(before, Role.TRAINER, 100 * HYDRA)
+    actions.open_job(before, JOB, CAMPAIGN)
+    opening_fee = before.escrow.opening_fee(JOB.reward)
+    stamp(network, OLDER)
+    assert "holds the unspent part of your 20 HYDRA" in run(user, "leave", "--yes")
+    skip_time(network.client, 100 * 86_400)
+    assert "pip uninstall" in run(user, "leave", "--yes")
+    assert before.token.balance_of(before.address) == funds - opening_fee
+
+
 def test_a_withdrawal_can_approve_nothing(network: Computers) -> None:
     """A thief could name any contracts in a file that claims an older release."""
     user = network.add("user")
