@@ -180,6 +180,8 @@ def _how_to_uninstall(session: Session) -> str:
         f"if no other wallet or network uses it, you can delete the rest of {session.config.home}, except that file",
         "to uninstall, delete Hydra's virtual environment, or run: pip uninstall hydra-node",
     ]
+    if (hosted := session.config.home / "host").exists():
+        lines.append(f"warning: {hosted} is the network that you host, which goes on; see: hydra-node host --help")
     if (folder / "ledgers").exists():
         lines.append(f"warning: {folder / 'ledgers'} records what this wallet owes the visitors of its gateway")
     return "\n".join(lines)
