@@ -354,7 +354,7 @@ class EventStore(EventIndex):
                 ) from error
             raise HydraError(
                 f"cannot access the event store {self._path} ({error})",
-                remedy="check the disk, or delete the file; it is rebuilt from the chain",
+                remedy="free some space, or check the disk and the directory's permissions",
             ) from None
 
 

@@ -21,6 +21,7 @@ MAX_PEERS = 4096
 MAX_ADDRESSES = 8
 
 T = TypeVar("T")
+_unsaved: set[Path] = set()  # so that a full disk is reported once, and not at every attempt
 
 
 class PeerStore:
@@ -88,4 +89,7 @@ def save_state(path: Path, value: object) -> None:
             return
         write_private(path, content)  # under a temporary name of its own, because a node's guests share their files
     except OSError as error:
-        log.warning("cannot save %s: %s", path, error)
+        log.log(logging.DEBUG if path in _unsaved else logging.WARNING, "cannot save %s: %s", path, error)
+        _unsaved.add(path)
+    else:
+        _unsaved.discard(path)

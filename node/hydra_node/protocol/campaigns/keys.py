@@ -187,12 +187,15 @@ class KeyExchange:
     async def follow_revocations(self) -> None:
         """Destroy the keys of revoked submissions until canceled."""
         updates = self._client.poller.subscribe()
+        is_failing = False
         while True:
             try:
                 await updates.next(Pace.IDLE)  # a request for keys makes its own check
                 await asyncio.to_thread(self._forget_revoked)
+                is_failing = False
             except HydraError as error:
-                log.warning("failed to process revocations: %s", error)
+                log.log(logging.DEBUG if is_failing else logging.WARNING, "failed to process revocations: %s", error)
+                is_failing = True
             await asyncio.sleep(REVOCATION_SECONDS)
 
     def _forget_revoked(self) -> None:

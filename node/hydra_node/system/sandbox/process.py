@@ -249,7 +249,9 @@ class SandboxProcess:
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
         if isinstance(outcome, wire.Crashed):
-            _log.warning("%s failed in its sandbox: %s", name, outcome.traceback)
+            is_bug = outcome.name != "OSError"  # a full disk is none, and its last line says all
+            detail = outcome.traceback if is_bug else outcome.traceback.rstrip().rpartition("\n")[2]
+            _log.warning("%s failed in its sandbox: %s", name, detail)
             raise CouldNotCheckError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
         return outcome
 
