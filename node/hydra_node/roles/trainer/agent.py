@@ -6,6 +6,7 @@ which `JobEarnings` checks each proposed result and claims each final one.
 
 import asyncio
 import contextlib
+import logging
 import threading
 from collections.abc import AsyncIterator, Callable
 from functools import partial
@@ -29,7 +30,7 @@ from hydra_node.protocol.jobs import pace, registration
 from hydra_node.protocol.jobs.estimate import estimate
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.seats import occupancy_of
-from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples
+from hydra_node.protocol.jobs.segments import InvalidEvidenceError, certified_samples, fetch_segment
 from hydra_node.protocol.settlements import InvalidSettlementError, Penalty, TrainerStatement
 from hydra_node.roles.trainer.dropped import JOB_FAULTS, DroppedJobs
 from hydra_node.roles.trainer.monitor import RETRY_SECONDS, JobMonitor
@@ -40,6 +41,8 @@ from hydra_node.runner import disk
 from hydra_node.system.allocator import release_freed_memory
 from hydra_node.system.logs import bind_context
 from hydra_node.system.terminal import pluralize
+
+_log = logging.getLogger(__name__)
 
 
 class BannedError(HydraError):
@@ -82,6 +85,22 @@ class JobEarnings:
                     claimed = rounds[-1]
             except (HydraError, OSError) as error:
                 self._monitor.report(Notice(f"job {self._job_id}: {error}", Topic.SETTLEMENT_UNAVAILABLE))
+                await asyncio.sleep(RETRY_SECONDS)
+
+    async def keep_segments(self) -> None:
+        """Fetch each segment once it is certified, until canceled. The review of a result needs them anyway.
+
+        They are the evidence for this trainer's pay. If only a lone validator had them, its disk could take that along.
+        """
+        kept = 0
+        while True:
+            await self._monitor.next_poll()
+            try:
+                for certification in self._monitor.head.certifications[kept:]:
+                    await asyncio.to_thread(fetch_segment, self._host.ipfs, certification)
+                    kept += 1
+            except (HydraError, OSError) as error:  # the review reports it, if it lasts
+                _log.debug("job %d: cannot fetch a segment yet: %s", self._job_id, error)
                 await asyncio.sleep(RETRY_SECONDS)
 
     async def claim_all(self) -> int:
@@ -272,7 +291,7 @@ class Trainer:
     @contextlib.asynccontextmanager
     async def _online(self) -> AsyncIterator[None]:
         """Follow the chain, claim interim pay and serve the journal while the context is active."""
-        async with in_background(self._monitor.run(), self._earnings.follow_rounds()):
+        async with in_background(self._monitor.run(), self._earnings.follow_rounds(), self._earnings.keep_segments()):
             with self._session.serving():
                 try:
                     await self._monitor.next_poll()
