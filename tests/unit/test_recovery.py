@@ -62,7 +62,10 @@ async def test_a_long_outage_is_waited_out_and_reported_once(
 @pytest.mark.parametrize(
     "failure", [HydraError("no stake"), TransactionReplacedError("canceled"), KeyError(), asyncio.CancelledError()]
 )
-async def test_any_other_error_ends_the_work(failure: BaseException, tmp_path: Path) -> None:
+async def test_any_other_error_ends_the_work_even_on_a_full_disk(
+    failure: BaseException, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recovery, "is_disk_full", MagicMock(side_effect=[True, False]))
     with pytest.raises(type(failure)):
         await Recovery(tmp_path, print).run(AsyncMock(side_effect=[failure, "done"]))
 

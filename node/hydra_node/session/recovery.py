@@ -24,7 +24,13 @@ from hydra_node.chain.tx.transactions import NonceTakenError
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Topic
-from hydra_node.ipfs.errors import BlockNotFoundError, ContentNotFoundError, CorruptBlockError, StorageUnavailableError
+from hydra_node.ipfs.errors import (
+    BlockNotFoundError,
+    ContentNotFoundError,
+    CorruptBlockError,
+    StorageError,
+    StorageUnavailableError,
+)
 
 MIN_FREE_BYTES = 16 * 2**20
 """The space below which a disk counts as full."""
@@ -120,8 +126,9 @@ class Recovery:
         while isinstance(first, ExceptionGroup):
             first = first.exceptions[0]
         cause = cause_of(first)
-        # An error that has crossed from a sandbox or the block store's server no longer shows its origin.
-        if isinstance(first, HydraError | OSError | sqlite3.Error) and is_disk_full(self._folder):
+        # Not every error of a full disk says so, such as one that has crossed from the block store's server.
+        is_of_storage = any(isinstance(each, OSError | sqlite3.Error | StorageError) for each in _origins(first))
+        if is_of_storage and is_disk_full(self._folder):
             cause = Cause.FULL_DISK
         if cause is None or (cause is Cause.PEERS and not self._waits_for_peers):
             raise error
