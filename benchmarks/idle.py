@@ -31,14 +31,15 @@ from benchmarks.support import result
 from benchmarks.support.result import Row
 from examples.demo.cluster import NODE, SPONSOR, STAKE, Cluster, Node
 from harness import past_jobs
-from harness.offline import offline_ipfs
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.contracts.plan import Parameters, Profile
 from hydra_node.chain.events.store import DEPTH
 from hydra_node.daemon.duties import Duty, DutyList, Involvement
 from hydra_node.devnet import chains
-from hydra_node.ipfs.blockstore import tags
-from hydra_validator.committee.retention import input_tag
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import Cid, Multicodec
+from hydra_validator.committee.retention import keep_for_good
 
 MODE = result.Mode.PAID
 TRAINER, VALIDATOR = "trainer", "validator"
@@ -92,11 +93,13 @@ def add_past(cluster: Cluster, jobs: int) -> None:
             file, cluster.client.deployment, jobs, trainer=wallets[TRAINER], validator=wallets[VALIDATOR]
         )
     duties = DutyList(cluster.folder / TRAINER, cluster.client, wallets[TRAINER])
-    with offline_ipfs(cluster.folder / VALIDATOR) as ipfs:
-        for number in numbers:
-            duties.finish(Duty(number, Involvement.TRAINER))
-            document = ipfs.put_node({"job": number}, pin=False)
-            ipfs.put_node(tags.node(f"{input_tag(number)}/{past_jobs.DOCUMENT}", document))
+    for number in numbers:
+        duties.finish(Duty(number, Involvement.TRAINER))
+    blocks = [dag.encode({"job": number}) for number in numbers]
+    documents = {Cid.of(Multicodec.DAG_CBOR, block): block for block in blocks}
+    store = BlockStore(cluster.folder / VALIDATOR / "store")
+    store.put_all(documents)
+    keep_for_good(store, list(documents))
 
 
 async def count_requests(requests: Counter[str], seconds: float, cases: Mapping[str, str]) -> list[Row]:

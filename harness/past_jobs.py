@@ -19,8 +19,7 @@ from hydra_node.chain.events.logs import LogRecord
 from hydra_node.chain.events.store import _row
 
 FIRST_JOB = 1_000_000  # so that no real job has the same number
-DOCUMENT = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
-"""The CID that every final result names."""
+_DOCUMENT = "bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku"
 CERTIFICATES = 20
 _PLACEHOLDER = 0xABCDEF123456  # for the numbers of a job and its vote
 _FIRST_POSITION = 1_000  # after the real logs of the block
@@ -43,7 +42,7 @@ def _course(trainer: str, validator: str) -> Iterator[tuple[type[ContractEvent],
         yield kind, {"validator": validator}
         yield events.VoteRescheduled, {}
     for kind in (events.ResultProposed, events.RoundSettled):
-        yield kind, {"evidence_cid": DOCUMENT, "last": True}
+        yield kind, {"evidence_cid": _DOCUMENT, "last": True}
     yield events.FeePaid, {"account": validator}
     yield events.JobUpdated, {"state": State.SETTLED, "kind": Kind.TRAINING, "started_at": 1, "ended_at": 1}
     yield events.JobEnded, {"state": State.SETTLED}

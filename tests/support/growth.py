@@ -24,7 +24,7 @@ JOBS = int(os.environ.get("HYDRA_GROWTH_JOBS", "10"))
 WARM_UP_JOBS = 2  # which load libraries and fill caches
 MAX_SLOPES = {"memory": 1e6, "threads": 0.5, "open_files": 0.5, "tasks": 0.5, "disk": 20e3}
 """The most that an idle node may gain with each job. Sizes are in bytes, and allow for its events and log lines."""
-RETAINED_TAGS = ("inputs/", "audit/")  # what a validator has promised to serve for 30 days
+RETAINED_TAGS = ("inputs/", "audit/", "results/")  # what a validator has promised to serve
 
 
 class Usage(NamedTuple):

@@ -97,7 +97,11 @@ async def test_a_member_fetches_the_model_and_keeps_it_for_the_retention_period(
             assert store.has(dataset) and store.has(model)
             skip_time(member, 2 * retention.DAY_SECONDS)
             await eventually(lambda: not (store.has(dataset) or store.has(model)), "the deletion", 60)
-            assert [tags.read(store, pin)[1] for pin in store.pins()] == [document], "only claims need anything"
+            await eventually(
+                lambda: [tags.read(store, pin)[0] for pin in store.pins()] == ["results/unfilled"], "a bundle"
+            )
+            store.gc()
+            assert store.has(document) and not store.has(dataset), "only claims need anything"
 
 
 async def test_a_job_beyond_the_quota_is_declined(world: World) -> None:

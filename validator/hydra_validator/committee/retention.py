@@ -7,7 +7,7 @@ for the retention period if the job has paid this validator, and otherwise until
 import asyncio
 import contextlib
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -18,7 +18,9 @@ from hydra_node.chain.enums import Kind
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.ipfs.blockstore import tags
-from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
+from hydra_node.ipfs.blockstore.store import BlockStore
+from hydra_node.ipfs.ipld import dag
+from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.jobs.job import NoModelError, pin, pin_model
@@ -30,6 +32,8 @@ from hydra_validator.events import ModelKept, ValidatorTopic
 
 DAY_SECONDS = 86_400
 RETRY_SECONDS = 600
+BUNDLE_DOCUMENTS = 250
+_FULL_BUNDLE, _UNFILLED_BUNDLE = "results/full", "results/unfilled"
 
 _TAG = re.compile(r"(?:inputs|audit)/([0-9]+)/(.*)")
 
@@ -156,16 +160,52 @@ async def delete_expired(services: Services) -> None:
 
 
 def _delete(services: Services, expired: Collection[int]) -> None:
-    def matches(tag: str) -> bool:
-        # Rewards can be claimed at any time, which needs the final document. It is a single block.
-        found = _TAG.fullmatch(tag)
-        return bool(found and int(found[1]) in expired and found[2] != _final_document(services, int(found[1])))
+    store = services.host.store
+    # Rewards can be claimed at any time, which needs the final document. It is a single block.
+    kept = {f"{input_tag(job_id)}/{_final_document(services, job_id)}" for job_id in expired}
 
-    tags.discard(services.host.store, matches)
+    def is_unneeded(tag: str) -> bool:
+        found = _TAG.fullmatch(tag)
+        return bool(found and int(found[1]) in expired and tag not in kept)
+
+    tags.discard(store, is_unneeded)  # first, since the rest needs room on the disk
+    named = (tags.read(store, pin) for pin in store.pins())
+    if documents := [file for name, file in named if name in kept]:
+        keep_for_good(store, documents)
+        tags.discard(store, kept.__contains__)
     for record in services.keys.ring.all():
         # If the operator has pinned the payload, as its contributor or sponsor, it needs the keys too.
         if record.job in expired and not services.host.store.has(record.payload):
             services.keys.ring.forget(record.payload, record.job)
+
+
+def keep_for_good(store: BlockStore, documents: Sequence[Cid]) -> None:
+    """Pin final documents in bundles. Blocking.
+
+    A pin for each would be read at every start and announced every few minutes, for ever. Claimants find a document
+    without an announcement, because they ask the validators.
+    """
+    names = {pin: tags.read(store, pin) for pin in store.pins()}
+    unfilled = {pin: bundle for pin, (name, bundle) in names.items() if name == _UNFILLED_BUNDLE}
+    earlier = [cid for bundle in unfilled.values() for cid in dag.links(dag.decode(store.get(bundle)))]
+    # Blocks are stored by their digests. As raw ones, they are not decoded whenever the pins are checked.
+    new = [Cid(Multicodec.RAW, document.digest) for document in documents]
+    waiting = list(dict.fromkeys(earlier + new))
+    for start in range(0, len(waiting), BUNDLE_DOCUMENTS):
+        bundle: list[dag.Node] = [*waiting[start : start + BUNDLE_DOCUMENTS]]
+        name = _FULL_BUNDLE if len(bundle) == BUNDLE_DOCUMENTS else _UNFILLED_BUNDLE
+        tag = _put(store, tags.node(name, _put(store, bundle)))
+        store.pin(tag)
+        unfilled.pop(tag, None)
+    for replaced in unfilled:  # last, so that a crash leaves no document unpinned
+        store.unpin(replaced)
+
+
+def _put(store: BlockStore, node: dag.Node) -> Cid:
+    data = dag.encode(node)
+    cid = Cid.of(Multicodec.DAG_CBOR, data)
+    store.put(cid, data)
+    return cid
 
 
 def _has_expired(services: Services, job_id: int) -> bool:

@@ -12,6 +12,8 @@ from hydra_node.ipfs.threads import to_store_thread
 POLL_SECONDS = 0.5
 INITIAL_BACKOFF = 2.0
 MAX_BACKOFF = 300.0
+PINS_PER_CHECK = 100
+CHECK_SECONDS = 5.0  # between checks, so that thousands of pins take about 1% of a core instead of delaying a start
 FETCH_TIMEOUT = 3600.0
 GC_INTERVAL = 3600.0
 GC_GRACE_SECONDS = 24 * 3600.0
@@ -36,16 +38,24 @@ async def complete_pins(store: BlockStore, reader: FetchingReader) -> None:
     """Fetch wanted and damaged content until canceled. A failure is retried with backoff, or when the store changes."""
     clock = asyncio.get_running_loop().time
     seen: tuple[int, ...] = ()
+    failed: list[Cid] = []
     while True:
         changes = store.changes()
         if changes != seen:
             seen = changes
+            unchecked = list(await to_store_thread(store.pins))
             backoff = INITIAL_BACKOFF
-            due = clock()
+            due = check_at = clock()
+        if unchecked and clock() >= check_at:
+            if damaged := await to_store_thread(store.incomplete_pins, unchecked[-PINS_PER_CHECK:]):
+                failed += damaged
+                due = clock()
+            del unchecked[-PINS_PER_CHECK:]
+            check_at = clock() + CHECK_SECONDS
         if clock() >= due:
-            roots = await to_store_thread(lambda: store.wanted() + store.incomplete_pins())
-            completed = [await _complete(store, reader, root) for root in roots]
-            due = float("inf") if all(completed) else clock() + backoff
+            roots = await to_store_thread(store.wanted) + await to_store_thread(store.incomplete_pins, set(failed))
+            failed = [root for root in roots if not await _complete(store, reader, root)]
+            due = clock() + backoff if failed else float("inf")
             backoff = min(2 * backoff, MAX_BACKOFF)
         await asyncio.sleep(POLL_SECONDS)
 

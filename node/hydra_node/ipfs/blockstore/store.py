@@ -358,10 +358,10 @@ class BlockStore:
             live.update(cid.digest.hex() for cid in walk_dag(root, self._available_links))
         return live
 
-    def incomplete_pins(self) -> list[Cid]:
-        """Return the pins that have missing blocks."""
+    def incomplete_pins(self, among: Iterable[Cid] | None = None) -> list[Cid]:
+        """Return the pins that have missing blocks, of all pins or of those `among` some roots."""
         incomplete = []
-        for root in self.pins():
+        for root in self.pins() if among is None else filter(self._pins.__contains__, among):
             try:
                 complete = all(self.has(cid) for cid in self.walk(root))
             except StorageError:

@@ -1,6 +1,9 @@
 """Named pins. A tag is a small pinned node that links to a file, so removing it leaves other users' pins intact."""
 
+import threading
 from collections.abc import Callable
+
+from cachetools import LRUCache, cached
 
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
@@ -8,6 +11,7 @@ from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 
 _MAX_BYTES = 32 * 1024
+_CACHED_TAGS = 8192
 
 
 def node(name: str, file: Cid) -> dag.Node:
@@ -18,11 +22,16 @@ def node(name: str, file: Cid) -> dag.Node:
 def read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
     """Return a tag's name and file. Any other pin has an empty name and refers to itself."""
     try:
-        decoded = (
-            dag.decode(store.get(pin)) if pin.codec is Multicodec.DAG_CBOR and store.size(pin) <= _MAX_BYTES else None
-        )
+        return _read(store, pin)
     except StorageError:  # removed concurrently, or awaiting repair
         return "", pin
+
+
+# Several tasks go through all pins again and again. A CID's content never changes, whichever store has it.
+@cached(LRUCache(_CACHED_TAGS), key=lambda _store, pin: pin, lock=threading.Lock())
+def _read(store: BlockStore, pin: Cid) -> tuple[str, Cid]:
+    may_be_tag = pin.codec is Multicodec.DAG_CBOR and store.size(pin) <= _MAX_BYTES
+    decoded = dag.decode(store.get(pin)) if may_be_tag else None
     match decoded:
         case {"tag": str(name), "file": Cid() as file}:
             return name, file

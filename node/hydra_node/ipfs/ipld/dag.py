@@ -1,5 +1,6 @@
 """The dag-cbor codec (ipld.io/specs/codecs), with `Cid` links and bounded decoding."""
 
+import re
 from dataclasses import dataclass
 from typing import Any, TypeAlias, Union, cast
 
@@ -16,6 +17,11 @@ DEFAULT_MAX_VALUES = 2_000_000
 MAX_DEPTH = 32
 MAX_KEY_BYTES = 1024
 _BYTES, _TEXT, _LIST, _MAP, _TAG = range(2, 7)  # CBOR major types (RFC 8949, section 3.1)
+_LINK = re.compile(rb"\xd8\x2a\x58\x25\x00(?P<cid>\x01.{35})", re.DOTALL)
+_TAG_NODE = re.compile(
+    rb"\xa2\x63tag(?P<header>[\x60-\x77]|\x78.)(?P<name>.{0,255})\x64file" + _LINK.pattern, re.DOTALL
+)
+_LINK_LIST = re.compile(rb"(?P<header>[\x81-\x97]|\x98.)(?P<links>(?:" + _LINK.pattern + rb"){1,255})", re.DOTALL)
 
 
 def encode(node: Node) -> bytes:
@@ -33,7 +39,7 @@ def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bo
     """
     try:
         _check_bounds(data, max_values, allow_links)
-        return _from_library(dag_cbor.decode(bytes(data)))
+        return _decode_pins(bytes(data)) or _from_library(dag_cbor.decode(bytes(data)))
     except InvalidCidError as error:
         raise MalformedNodeError(f"invalid link in dag-cbor: {error.what}", expected=error.expected) from error
     except (MalformedNodeError, MemoryError):  # the latter says nothing about the data
@@ -43,6 +49,25 @@ def decode(data: bytes, max_values: int = DEFAULT_MAX_VALUES, *, allow_links: bo
     except Exception as error:
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise MalformedNodeError(f"not canonical dag-cbor ({reason})") from error
+
+
+def _decode_pins(data: bytes) -> Node:
+    """Return the node of a named pin or a list of links, or None for any other data.
+
+    A node reads all of its pins when it starts, and the library takes a millisecond for each link.
+    """
+    if (found := _TAG_NODE.fullmatch(data)) and found["header"] == _header(_TEXT, len(found["name"])):
+        return {"tag": found["name"].decode(), "file": Cid.from_bytes(found["cid"])}
+    if found := _LINK_LIST.fullmatch(data):
+        cids = _LINK.findall(found["links"])
+        if found["header"] == _header(_LIST, len(cids)):
+            return [Cid.from_bytes(cid) for cid in cids]
+    return None
+
+
+def _header(kind: int, size: int) -> bytes:
+    """Return the canonical header of an item whose size is below 256."""
+    return bytes([32 * kind + size]) if size < 24 else bytes([32 * kind + 24, size])
 
 
 @dataclass(slots=True)

@@ -84,7 +84,8 @@ class BlockExchange:
         if self._node.client_mode:
             return
         self._provided[cid] += 1
-        await self._node.dht.publish(provider_key(cid), b"", PROVIDER_TTL)
+        if self._provided[cid] == 1:
+            await self._node.dht.publish(provider_key(cid), b"", PROVIDER_TTL)
 
     def withdraw(self, cid: Cid) -> None:
         """Undo one `provide` call, and stop republishing when the reference count reaches zero."""
@@ -104,10 +105,13 @@ class BlockExchange:
                 pins = await to_store_thread(self._store.pins)
                 for pin in announced.keys() - pins:
                     self.withdraw(announced.pop(pin))
-                for pin in pins - announced.keys():
-                    _, announced[pin] = await to_store_thread(tags.read, self._store, pin)
-                    await self.provide(announced[pin])
+                for pin, file in (await to_store_thread(self._files_of, pins - announced.keys())).items():
+                    announced[pin] = file
+                    await self.provide(file)
             await asyncio.sleep(PIN_POLL_SECONDS)
+
+    def _files_of(self, pins: Iterable[Cid]) -> dict[Cid, Cid]:
+        return {pin: tags.read(self._store, pin)[1] for pin in pins}
 
     async def providers(self, cid: Cid) -> list[PeerId]:
         """Return the providers of a root, excluding this node."""

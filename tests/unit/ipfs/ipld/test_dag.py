@@ -1,3 +1,5 @@
+from unittest.mock import patch
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -76,3 +78,20 @@ def test_unencodable_values_are_rejected():
     for node in (float("nan"), {1: 2}, object(), 2**65):
         with pytest.raises(MalformedNodeError):
             dag.encode(node)
+
+
+@given(name=st.text(max_size=300), count=st.integers(0, 30), place=st.integers(0, 60), byte=st.integers(0, 255))
+def test_the_shortcut_for_pins_agrees_with_the_library(name, count, place, byte):
+    def outcome(data):
+        try:
+            return dag.decode(data)
+        except MalformedNodeError:
+            return MalformedNodeError
+
+    for node in ({"tag": name, "file": LEAF}, [LEAF] * count):
+        data = dag.encode(node)
+        assert dag.decode(data) == node
+        damaged = data[:place] + bytes([byte]) + data[place + 1 :]
+        with patch.object(dag, "_decode_pins", return_value=None):
+            expected = outcome(damaged)
+        assert outcome(damaged) == expected
