@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import os
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -82,7 +83,8 @@ class DutyList:
         changes = self._client.history.changes
         seen, duties = self._unfinished
         if changes != seen:
-            duties = self._all()
+            finished = set(os.listdir(self._done)) if self._done.exists() else set()  # noqa: PTH208  paths are slow
+            duties = [duty for duty in self._all() if _marker_name(duty) not in finished]
         duties = [duty for duty in duties if not self._marker(duty).exists()]
         self._unfinished = (changes, duties)
         return duties
@@ -108,7 +110,11 @@ class DutyList:
         return lifecycle.job_state(self._client.history, job).has_work
 
     def _marker(self, duty: Duty) -> Path:
-        return self._done / f"{duty.role}-{duty.job}"
+        return self._done / _marker_name(duty)
+
+
+def _marker_name(duty: Duty) -> str:
+    return f"{duty.role}-{duty.job}"
 
 
 class Duties:

@@ -243,7 +243,8 @@ class Certifier:
         # If checked steps have found no quorum for so long, the members are on rival branches.
         if now >= max(self._moved_at, self._checked_at) + self._stall_seconds:
             return True
-        has_lost_quorum = now >= self._swarm_seen_at + RECOVERY_SECONDS
+        # Trainers must have had time to learn of the launch, or each one would be replaced before they enter it.
+        has_lost_quorum = now >= self._swarm_seen_at + RECOVERY_SECONDS + self.timing.clock.polling_seconds
         return self._tip == self.head.step and (has_lost_quorum or self._is_too_slow(now))
 
     def _is_too_slow(self, now: float) -> bool:

@@ -50,6 +50,8 @@ class Layout:
 
 
 def _decode(params: dict[str, Any], encoded: bytes) -> dict[str, Any]:
+    if not params:
+        return {}
     values = offline_web3().codec.decode([collapse_if_tuple(each) for each in params.values()], encoded)
     return {name: from_abi(param, value) for (name, param), value in zip(params.items(), values, strict=True)}
 

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from hydra_node.chain.bindings.structs import TrainingTerms
+from hydra_node.chain.contracts.poller import PUBLIC_INTERVALS
 from hydra_node.chain.finality import HOSTED_CHAIN, LOCAL_CHAINS
 from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.protocol.jobs import deterrence
@@ -35,6 +36,7 @@ class Clock(NamedTuple):
         application_seconds: The time that trainers get to find and check a job before its first roster is drawn.
         seat_seconds: How long an absent trainer keeps its seat, and how long an applicant waits for a free one before
             it tries another job. It exceeds the beacon's lead, for which the applicant's lot must wait.
+        polling_seconds: How much later than a member a trainer may learn of a launch, where polls are far apart.
     """
 
     certify_seconds: float
@@ -44,6 +46,7 @@ class Clock(NamedTuple):
     delay_seconds: float = 0
     application_seconds: float = 0
     seat_seconds: float = 30
+    polling_seconds: float = 0
 
 
 PUBLIC_CLOCK = Clock(
@@ -54,6 +57,7 @@ PUBLIC_CLOCK = Clock(
     delay_seconds=30,
     application_seconds=90,
     seat_seconds=420,
+    polling_seconds=2 * PUBLIC_INTERVALS.working,  # a lagging node may answer the first poll
 )
 HOSTED_CLOCK = Clock(
     certify_seconds=30,

@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from hydra_node.chain.bindings.structs import Certificate, Launch
+from hydra_node.chain.contracts.poller import PUBLIC_INTERVALS
 from hydra_node.protocol.jobs.head import Certification, Head, Restart
+from hydra_node.protocol.jobs.pace import PUBLIC_CLOCK
 from hydra_validator.audit.backlog import StepWork
 from hydra_validator.audit.certifier import (
     GATHER_SECONDS,
@@ -97,6 +99,13 @@ def test_checked_steps_are_certified_before_a_loss_of_quorum_restarts_the_job() 
     assert (certifier.step_to_certify(late), certifier.launch_to_start(late)) == (3, None)
     certifier.on_head(certified(certifier.head, 3), late)
     assert certifier.launch_to_start(late) == Launch(["c"], [], 3)
+
+
+def test_a_launch_on_a_public_chain_lasts_until_its_trainers_have_polled() -> None:
+    certifier = following(0, clock=PUBLIC_CLOCK)
+    certifier.on_trainers(Trainers(JOINED, frozenset(JOINED)), 1)
+    assert certifier.launch_to_start(PUBLIC_INTERVALS.working + RECOVERY_SECONDS) is None
+    assert certifier.launch_to_start(60) is not None
 
 
 def test_a_trainer_that_claims_to_train_delays_no_certificate() -> None:
