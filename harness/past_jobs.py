@@ -41,8 +41,8 @@ def _course(trainer: str, validator: str) -> Iterator[tuple[type[ContractEvent],
     for kind in (events.Reported, events.BallotCommitted, events.BallotRevealed):
         yield kind, {"validator": validator}
         yield events.VoteRescheduled, {}
-    for kind in (events.ResultProposed, events.RoundSettled):
-        yield kind, {"evidence_cid": _DOCUMENT, "last": True}
+    for outcome in (events.ResultProposed, events.RoundSettled):
+        yield outcome, {"evidence_cid": _DOCUMENT, "last": True}
     yield events.FeePaid, {"account": validator}
     yield events.JobUpdated, {"state": State.SETTLED, "kind": Kind.TRAINING, "started_at": 1, "ended_at": 1}
     yield events.JobEnded, {"state": State.SETTLED}
