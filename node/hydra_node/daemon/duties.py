@@ -92,12 +92,12 @@ class DutyList:
     def _all(self) -> list[Duty]:
         history = self._client.history
         account = self._account
-        left = Counter(event.job_id for event in history.find(TrainerLeft, trainer=account))
-        joined = Counter(event.job_id for event in history.find(TrainerJoined, trainer=account))
-        commits = history.find(Committed, payer=account) + history.find(Committed, contributor=account)
+        left = Counter(history.job_ids(TrainerLeft, trainer=account))
+        joined = Counter(history.job_ids(TrainerJoined, trainer=account))
+        commits = history.job_ids(Committed, payer=account) + history.job_ids(Committed, contributor=account)
         jobs = {
-            Involvement.SPONSOR: [event.job_id for event in history.find(JobOpened, sponsor=account)],
-            Involvement.CONTRIBUTOR: [event.job_id for event in commits],
+            Involvement.SPONSOR: history.job_ids(JobOpened, sponsor=account),
+            Involvement.CONTRIBUTOR: commits,
             Involvement.TRAINER: [job for job in joined if joined[job] > left[job] or self._has_work(job)],
         }
         return sorted({Duty(job, role) for role, found in jobs.items() for job in found})

@@ -9,7 +9,7 @@ import pytest
 
 from harness import past_jobs
 from hydra_node.chain.bindings import events
-from hydra_node.chain.bindings.base import ContractEvent
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.projection import projection_of, running_jobs
@@ -99,6 +99,9 @@ def test_the_archive_answers_like_memory(public: Network, tmp_path: Path, monkey
             values = {field.name: getattr(event, field.name)}
             if isinstance(values[field.name], int | str | bytes):
                 assert history.find(kind, **values) == memory.find(kind, **values)
+                if isinstance(event, JobEvent):
+                    jobs = sorted(each.job_id for each in memory.find(type(event), **values))
+                    assert sorted(history.job_ids(type(event), **values)) == jobs
                 assert history.latest(kind, before=event, **values) == memory.latest(kind, before=event, **values)
     assert history.find(events.JobOpened, job_id=-1) == history.find(events.JobOpened, sponsor="nobody") == []
 

@@ -20,7 +20,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.roles.sponsor.campaigns.follow import CampaignFailedError
 from hydra_node.session.registry import Rank, register
-from tests.support.events import fast_poller, make_event
+from tests.support.events import fast_poller
 from tests.unit.daemon.test_sharing import eventually
 
 
@@ -32,7 +32,7 @@ def client(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
     monkeypatch.setattr(lifecycle, "job_state", lambda *_: SimpleNamespace(ended_at=1, kind=Kind.CAMPAIGN))
     client = MagicMock(deployment=SimpleNamespace(chain_id=1337, fingerprint="f"))
     client.poller = fast_poller(client.history.refresh)
-    client.history.find = lambda kind, **_: [make_event(kind, job_id=7)] if kind == JobOpened else []
+    client.history.job_ids = lambda kind, **_: [7] if kind == JobOpened else []
     return client
 
 
@@ -54,7 +54,7 @@ async def test_a_sponsors_node_stores_the_dataset_once_even_across_restarts(
 
 
 async def test_a_node_stays_for_a_commitment_that_is_still_on_its_way(client: MagicMock, tmp_path: Path) -> None:
-    client.history.find = lambda *_, **__: []
+    client.history.job_ids = lambda *_, **__: []
     duties = Duties(MagicMock(directory=tmp_path), client, "0xMe", Config(home=tmp_path))
     with register(tmp_path, Rank.COMMAND):
         await duties._poll()
@@ -77,6 +77,6 @@ async def test_only_a_lasting_outage_of_a_local_devnet_ends_the_node(client: Mag
     assert is_finished(duties, client, "") and is_finished(duties, client, "http://127.0.0.1:8545")
     assert not is_finished(duties, client, "http://192.168.1.5:8545")
     assert not is_finished(duties, MagicMock(deployment=SimpleNamespace(chain_id=1)), "http://127.0.0.1:8545")
-    client.history.find, client.history.refresh.side_effect = lambda *_, **__: [], None
+    client.history.job_ids, client.history.refresh.side_effect = lambda *_, **__: [], None
     await eventually(lambda: not duties.delayed_at)
     await tasks.close()

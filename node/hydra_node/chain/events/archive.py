@@ -10,9 +10,9 @@ import sys
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
-from hydra_node.chain.bindings.base import ContractEvent
+from hydra_node.chain.bindings.base import ContractEvent, JobEvent
 from hydra_node.chain.events.layouts import layout_of
 from hydra_node.chain.events.logs import LogRecord
 
@@ -70,6 +70,19 @@ class Archive:
         for event in self._read(_filter_for(kind, values), blocks.start, last, newest_first=newest_first):
             if type(event) is kind and all(getattr(event, name) == value for name, value in values.items()):
                 yield event
+
+    def job_ids(self, kind: type[JobEvent], values: Mapping[str, Hashable]) -> list[int]:
+        """Return the job of each event that has these values. If all are in topics, nothing is decoded."""
+        layout = layout_of(kind)
+        if not values.keys() <= layout.topics.keys():
+            return [cast(JobEvent, event).job_id for event in self.matching(kind, values, range(sys.maxsize))]
+        chosen = _filter_for(kind, values)
+        query = f"SELECT json_extract(raw, '$.topics') FROM logs {chosen.index} WHERE {chosen.condition} AND block <= ?"  # noqa: S608
+        wanted = {name: f"0x{layout.word_of(name, value)}" for name, value in values.items()}
+        with self.reading() as db:
+            rows = db.execute(query, (*chosen.values, self.last_block))
+            logs = (dict(zip(layout.topics, json.loads(topics)[1:], strict=False)) for (topics,) in rows)
+            return [int(log["job_id"], 16) for log in logs if wanted.items() <= log.items()]
 
     def unpaired(self, opening: type[ContractEvent], closing: type[ContractEvent]) -> list[ContractEvent]:
         """Return the `opening` events whose first field, such as a job's ID, is that of no `closing` event."""

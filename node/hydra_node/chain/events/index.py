@@ -110,6 +110,13 @@ class EventIndex:
         with self._index_lock:
             return cast(E | None, self._latest(kind, values, self._end(before, final)))
 
+    def job_ids(self, kind: type[JobEvent], /, **values: Hashable) -> list[int]:
+        """Return the job of each event that `find` would, in any order. It suits thousands of a wallet's past jobs."""
+        with self._index_lock:
+            recent = [cast(JobEvent, event).job_id for event in self._recent(kind, values, _START, _END)]
+            query = ("jobs", kind, frozenset(values.items()))
+            return self._recall(query, lambda archive: archive.job_ids(kind, values)) + recent
+
     def unpaired(self, opening: type[J], closing: type[JobEvent]) -> list[J]:
         """Return the `opening` event of each job that has no `closing` event, in chain order."""
         with self._index_lock:
