@@ -18,6 +18,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -54,6 +55,9 @@ class Usage(NamedTuple):
     size: int
 
 
+_parse_name = lru_cache(8192)(Cid.parse)  # the pins are listed again and again
+
+
 class _CidFolder:
     """A set of CIDs that processes share, with one empty file for each. Unrelated files are ignored."""
 
@@ -61,9 +65,9 @@ class _CidFolder:
         self.path = path
 
     def __iter__(self) -> Iterator[Cid]:
-        for file in sorted(self.path.iterdir()):
+        for name in sorted(file.name for file in self.path.iterdir()):
             with contextlib.suppress(InvalidCidError):
-                yield Cid.parse(file.name)
+                yield _parse_name(name)
 
     def __contains__(self, cid: Cid) -> bool:
         return (self.path / str(cid)).exists()
