@@ -27,7 +27,7 @@ def time_job(group: Group, out: str, *options: str) -> float:
 
     def is_exported() -> bool:
         for event in job.new_events():
-            stages.setdefault(event["event"], time.monotonic() - began)
+            stages.setdefault(event.get("event", "log"), time.monotonic() - began)
         return "model" in stages
 
     job.wait_until_ready(is_exported, COMMAND_SECONDS)

@@ -133,7 +133,7 @@ def finish(command: supervisor.Child) -> dict[str, Event]:
         command.process.wait(COMMAND_SECONDS)
     if command.process.returncode != 0:
         raise command.failure("it had succeeded")
-    return {str(event["event"]): dict(event) for event in command.new_events()}
+    return {str(event["event"]): dict(event) for event in command.new_events() if "event" in event}
 
 
 @contextlib.contextmanager
