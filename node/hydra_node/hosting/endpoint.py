@@ -17,7 +17,7 @@ from hydra_node.chain.rpc import greeting
 from hydra_node.chain.rpc.channel import MAX_IDLE_SECONDS
 from hydra_node.chain.rpc.greeting import Application, Greeting, GreetingReply, Refusal
 from hydra_node.devnet import jsonrpc
-from hydra_node.hosting.member_api import Methods, TimeBudget
+from hydra_node.hosting.member_api import REQUEST_SECONDS, MemberBudget, Methods
 from hydra_node.p2p.errors import HandshakeFailedError, NotAdmittedError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.tasks import TaskOwner
@@ -28,6 +28,8 @@ log = logging.getLogger(__name__)
 
 MAX_CONNECTIONS = 48
 """For each member. A further one replaces the oldest."""
+MAX_MEMBER_REQUESTS = 16
+"""The most that run at once for all members together, which leaves threads for the validator and the host itself."""
 IDLE_SECONDS = 2 * MAX_IDLE_SECONDS
 SEND_SECONDS = 600.0
 
@@ -37,14 +39,14 @@ class Caller:
     """What all connections of one member share.
 
     Attributes:
-        is_trusted: Whether the host runs it. Its requests then neither take turns nor use up a `budget`.
+        methods: What it may ask.
+        budget: What it may use, or None if the host runs it. Its requests then do not take turns either.
         heard_at: The monotonic time of its latest request.
     """
 
-    is_trusted: bool
-    methods: Methods = field(default_factory=dict)
+    methods: Methods
+    budget: MemberBudget | None = None
     heard_at: float = -math.inf
-    budget: TimeBudget = field(default_factory=TimeBudget)
     turn: asyncio.Lock = field(default_factory=asyncio.Lock)
     connections: list[asyncio.Task[None]] = field(default_factory=list)
 
@@ -61,6 +63,7 @@ class ChainEndpoint:
         self._admit = admit
         self._new_caller = new_caller
         self._tasks = TaskOwner()
+        self._member_requests = asyncio.Semaphore(MAX_MEMBER_REQUESTS)
 
     async def authenticate(self, stream: TlsStream) -> None:
         """Answer a greeting, and serve the stream if it is a member's. Raises PeerError or OSError otherwise."""
@@ -80,7 +83,7 @@ class ChainEndpoint:
             self.callers[key] = self._new_caller(key)
         caller = self.callers[key]
         caller.connections = [task for task in caller.connections if not task.done()]
-        if len(caller.connections) >= MAX_CONNECTIONS and not caller.is_trusted:
+        if len(caller.connections) >= MAX_CONNECTIONS and caller.budget is not None:
             caller.connections.pop(0).cancel()
         serving = self._tasks.start(self._serve(stream, caller))
         serving.add_done_callback(lambda _: stream.abort())
@@ -101,30 +104,29 @@ class ChainEndpoint:
                 async with asyncio.timeout(IDLE_SECONDS):
                     request = await _read(stream, jsonrpc.MAX_BODY_BYTES)
                 caller.heard_at = time.monotonic()
-                if caller.is_trusted:
+                if caller.budget is None:
                     response = await jsonrpc.respond(caller.methods, request)
                 else:
-                    response = await _respond_in_turn(caller, request)
+                    response = await self._respond_in_turn(caller, caller.budget, request)
                 _write(stream, response)
                 async with asyncio.timeout(SEND_SECONDS):
                     await stream.writer.drain()
         except (OSError, EOFError) as error:
             log.debug("a member's connection has ended: %r", error)
 
-
-async def _respond_in_turn(caller: Caller, request: bytes) -> bytes:
-    """Answer one request of a member at a time, and only within its budget, so that a flood delays mainly itself."""
-    async with caller.turn:
-        if delay := caller.budget.delay(time.monotonic()):
-            await asyncio.sleep(delay)
-        began = time.monotonic()
-        responding = asyncio.create_task(jsonrpc.respond(caller.methods, request))
-        try:
-            return await asyncio.shield(responding)
-        finally:
-            # A thread cannot be canceled. If the turn ended with the connection, reconnecting would start more of them.
-            await asyncio.wait([responding])
-            caller.budget.charge(time.monotonic() - began, time.monotonic())
+    async def _respond_in_turn(self, caller: Caller, budget: MemberBudget, request: bytes) -> bytes:
+        """Answer one request of a member at a time, within its budget, so that a flood delays mainly itself."""
+        async with caller.turn:
+            budget.seconds.charge(REQUEST_SECONDS, time.monotonic())
+            if delay := budget.seconds.delay(time.monotonic()):
+                await asyncio.sleep(delay)
+            async with self._member_requests:
+                responding = asyncio.create_task(jsonrpc.respond(caller.methods, request))
+                try:
+                    return await asyncio.shield(responding)
+                finally:
+                    # A thread cannot be canceled. If its turn ended with its connection, reconnecting would start more.
+                    await asyncio.wait([responding])
 
 
 async def _read(stream: TlsStream, max_bytes: int) -> bytes:

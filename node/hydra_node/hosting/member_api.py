@@ -1,13 +1,16 @@
-"""What a member may ask of a hosted chain, and how much of the host's time it gets.
+"""What a member may ask of a hosted chain, and how much of the host's time and disk it gets.
 
 Gas does not bound py-evm's time: a block's worth of one precompile takes it many minutes. So members cannot choose what
 code runs. They can call Hydra's contracts and transfer ether, and nothing else.
 """
 
+import functools
+import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
+from eth.abc import SignedTransactionAPI
 from eth_utils.address import to_canonical_address, to_checksum_address
 
 from hydra_node.chain.abi.codec import encode_call
@@ -26,8 +29,10 @@ MAX_PENDING = 64
 """The most transactions that one account may have waiting, so that it cannot fill the pool."""
 GAS_PER_SECOND = 1_000_000
 """About what py-evm executes."""
-TIME_SHARE = 0.25
-BURST_SECONDS = 30.0
+REQUEST_SECONDS = 0.001
+"""About what a request takes besides its method."""
+STORED_BYTES = 10_000
+"""About what a transaction adds to the chain's database besides its own bytes."""
 FORWARDED = (
     *("net_version", "eth_chainId", "eth_blockNumber", "eth_gasPrice", "eth_maxPriorityFeePerGas"),
     *("eth_getBalance", "eth_getCode", "eth_getTransactionCount", "eth_getBlockByHash", "eth_getBlockByNumber"),
@@ -36,20 +41,34 @@ FORWARDED = (
 """Methods whose parameters pass unchanged."""
 _SIMPLE_TRANSACTION_TYPES = (None, 1, 2)  # type 4 would give an account code
 _SELECTOR_AND_FIRST_WORD = 36
+_MAX_PRECOMPILE = 0xFFFF
 
 
 @dataclass(slots=True)
-class TimeBudget:
-    """A token bucket for the seconds that the host spends on one member. Times are monotonic seconds."""
+class Allowance:
+    """A token bucket, which holds up to `burst` and gains `rate` each second. Times are monotonic seconds."""
 
+    rate: float
+    burst: float
     repaid_at: float = 0.0
 
-    def charge(self, seconds: float, now: float) -> None:
-        self.repaid_at = max(self.repaid_at, now) + seconds / TIME_SHARE
+    def charge(self, amount: float, now: float) -> None:
+        self.repaid_at = max(self.repaid_at, now) + amount / self.rate
 
     def delay(self, now: float) -> float:
-        """Return how long the member's next request must wait."""
-        return max(0.0, self.repaid_at - now - BURST_SECONDS / TIME_SHARE)
+        """Return the seconds until anything is left."""
+        return max(0.0, self.repaid_at - now - self.burst / self.rate)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberBudget:
+    """What one member may use: a quarter of a core's `seconds`, and `disk` bytes for about 2,000 transactions a day."""
+
+    seconds: Allowance = field(default_factory=lambda: Allowance(rate=0.25, burst=30.0))
+    disk: Allowance = field(default_factory=lambda: Allowance(rate=20e6 / 86_400, burst=20e6))
+
+    def is_used_up(self, now: float) -> bool:
+        return bool(self.seconds.delay(now) or self.disk.delay(now))
 
 
 class MemberApi:
@@ -59,34 +78,49 @@ class MemberApi:
         chain: The API that all members share, with a limit of `MAX_GAS`.
         deployment: The contracts that may be called.
         book: Returns the current members.
-        charge: Receives the seconds that a transaction may take when it is mined.
+        budget: The member's, or None if the host runs it.
     """
 
     def __init__(
-        self, chain: EthApi, deployment: Deployment, book: Callable[[], MemberBook], charge: Callable[[float], None]
+        self, chain: EthApi, deployment: Deployment, book: Callable[[], MemberBook], budget: MemberBudget | None
     ) -> None:
         self._chain = chain
         self._unrestricted = chain.methods()
         self._deployment = deployment
         self._book = book
-        self._charge = charge
+        self._budget = budget
 
     def methods(self) -> Methods:
-        forwarded = {name: self._unrestricted[name] for name in FORWARDED}
-        return forwarded | {
+        methods = {name: self._unrestricted[name] for name in FORWARDED}
+        methods |= {
             "eth_call": self._call,
             "eth_estimateGas": self._estimate_gas,
             "eth_sendRawTransaction": self._send,
             "eth_getLogs": self._logs,
         }
+        return {name: self._charged(method) for name, method in methods.items()}
+
+    def _charged(self, method: Callable[..., Any]) -> Callable[..., Any]:
+        """Charge a method's own time. By the wall clock, a member would also pay for waiting behind a flood."""
+
+        @functools.wraps(method)
+        def charged(*arguments: Any) -> Any:
+            began = time.thread_time()
+            try:
+                return method(*arguments)
+            finally:
+                if self._budget is not None:
+                    self._budget.seconds.charge(time.thread_time() - began, time.monotonic())
+
+        return charged
 
     def _call(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
         return self._unrestricted["eth_call"](message, tag)
 
-    async def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
+    def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
-        return await self._unrestricted["eth_estimateGas"](message, tag)
+        return self._chain.estimate_gas(message, tag)
 
     def _send(self, raw: Data) -> str:
         if len(raw) > 2 * MAX_CALL_BYTES:  # decoding a long access list takes seconds
@@ -99,14 +133,23 @@ class MemberApi:
         sender = to_checksum_address(transaction.sender)
         if not any(each.account == sender and each.name != HostService.VALIDATOR for each in self._book().current):
             raise _forbidden("accepts transactions only from the wallets that have joined it")
-        if (
-            transaction.nonce
-            >= int(self._unrestricted["eth_getTransactionCount"](transaction.sender), 16) + MAX_PENDING
-        ):
-            raise RefusalError("txpool is full for this account")
+        self._check_room(transaction)
         transaction_hash = self._chain.submit(transaction)
-        self._charge(transaction.gas / GAS_PER_SECOND)
+        if self._budget is not None:
+            self._budget.seconds.charge(transaction.gas / GAS_PER_SECOND, time.monotonic())
+            self._budget.disk.charge(STORED_BYTES + len(raw), time.monotonic())
         return transaction_hash
+
+    def _check_room(self, transaction: SignedTransactionAPI) -> None:
+        """Raise RefusalError, in words after which a client sends the transaction again, if it must wait."""
+        count = self._unrestricted["eth_getTransactionCount"]
+        # A transaction after a gap could stay in the pool for ever, also after its sender's removal.
+        if transaction.nonce > int(count(transaction.sender, "pending"), 16):
+            raise RefusalError("nonce too high")
+        if transaction.nonce >= int(count(transaction.sender, "latest"), 16) + MAX_PENDING:
+            raise RefusalError("txpool is full for this account")
+        if self._budget is not None and self._budget.disk.delay(time.monotonic()):
+            raise RefusalError("a hosted network takes about 2,000 transactions a day from each member")
 
     def _logs(self, query: LogFilter) -> Any:
         if not 0 <= query.last - query.first < CHUNK_BLOCKS:
@@ -117,7 +160,8 @@ class MemberApi:
 def check_call(deployment: Deployment, recipient: bytes, data: bytes) -> None:
     """Raise RefusalError unless a member may send `data` to the `recipient`, which is empty for a new contract."""
     contracts = {to_canonical_address(address) for address in deployment.addresses.values()}
-    if not recipient or (data and recipient not in contracts):
+    is_account = int.from_bytes(recipient) > _MAX_PRECOMPILE  # a new contract has no recipient, which counts as zero
+    if recipient not in contracts and (data or not is_account):
         raise _forbidden("runs only Hydra's contracts")
     if len(data) > MAX_CALL_BYTES:
         raise RefusalError(f"oversized data: a call may have at most {MAX_CALL_BYTES} bytes of data")

@@ -42,7 +42,7 @@ from hydra_node.system.terminal import shell_command
 DEFAULT_USES = 50
 DEFAULT_CREDITS = 20_000
 """Half for a volunteer's stake, and half for five jobs with the default reward."""
-MAX_CREDITS = 500_000  # so that the most members cannot empty the treasury
+MAX_CREDITS = 1_000_000  # so that the most members cannot empty the treasury
 START_SECONDS = 600.0
 _PAUSE_WORDING = {
     ClockStop.NO_VALIDATOR: "the chain's clock stands still until the validator is back",
@@ -178,7 +178,9 @@ class HostedNetwork:
         state = self._state()
         found = state.reach or reach.HostReach((), "not checked yet")
         problems = [found.problem, _PAUSE_WORDING[state.pause] if state.pause else "", *state.failures]
-        problems += [f"{name} sends so many requests that the host slows them down" for name in state.slowed]
+        problems += [
+            f"{name} sends so many requests or transactions that the host slows them down" for name in state.slowed
+        ]
         if not extras.installed(extras.Extra.VALIDATOR):
             problems.append('campaigns are declined until you run, in the Hydra checkout: pip install ".[validator]"')
         invitations = [each for each in self._book().invitations if not each.is_revoked]

@@ -10,7 +10,6 @@ from functools import partial
 from typing import Any
 
 import msgspec
-from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.deployment import Deployment
@@ -27,8 +26,8 @@ from hydra_node.hosting import reach, services, treasury
 from hydra_node.hosting.clock import VALIDATOR_SILENCE_SECONDS, OutageDetector, PausingProducer
 from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
-from hydra_node.hosting.member_api import MAX_GAS, MemberApi, Methods
-from hydra_node.hosting.members import HostService, MemberBook
+from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
+from hydra_node.hosting.members import GroupMember, HostService, MemberBook
 from hydra_node.hosting.operator_api import INVITE, REMOVE, REVOKE, STATE, ClockStop, HostState
 from hydra_node.hosting.reach import Surroundings
 from hydra_node.hosting.services import ServiceProcess
@@ -57,8 +56,9 @@ async def run(folder: HostFolder) -> None:
     async with contextlib.AsyncExitStack() as stack:
         # 1. Open the chain. In a new one, the treasury owns all ether.
         database = stack.enter_context(contextlib.closing(ChainDatabase.open(folder.path / "chain")))
-        owner = to_canonical_address(treasury.wallet_of(folder).for_host(identity.public_key).address)
-        chain = EvmChain.open(database, HOSTED_CHAIN, int(time.time()), {owner: treasury.TREASURY_WEI})
+        chain = EvmChain.open(
+            database, HOSTED_CHAIN, int(time.time()), {treasury.account_of(folder): treasury.TREASURY_WEI}
+        )
 
         # 2. Open the port, at which the host's peer relays for members.
         listen = reach.listen_host(options, "::" if is_dualstack("::") else ANY_IPV4)
@@ -88,7 +88,7 @@ class RunningHost:
 
     def __init__(self, folder: HostFolder, chain: EvmChain, node: PeerNode, book: MemberBook) -> None:
         assert node.admission is not None
-        self.producer = PausingProducer(chain, lambda: self._pause is not None)
+        self.producer = PausingProducer(chain, lambda: self._pause is not None, treasury.account_of(folder))
         self.endpoint = ChainEndpoint(self._admit, self._new_caller)
         self._folder = folder
         self._options = folder.options()
@@ -97,17 +97,19 @@ class RunningHost:
         self._operator_key = node.admission.membership.member.public_key
         self._book = book
         self._services = {service: ServiceProcess(folder, service) for service in HostService}
-        # Separate, so that no member's estimates can hold up those of the validator.
         self._trusted_api = EthApi(self.producer)
         self._member_api = EthApi(self.producer, MAX_GAS)
         self._pause: ClockStop | None = ClockStop.NO_VALIDATOR
         self._surroundings: Surroundings | None = None
         self._was_reached = False
         self._contracts: tuple[Treasury, Deployment] | None = None
+        self._newcomers: set[GroupMember] = set()
+        self._welcomed: set[GroupMember] = set()
+        self._welcoming = asyncio.Lock()
 
     async def run_services(self) -> None:
         """Deploy the contracts and fund the services unless that is done, and then keep the services running."""
-        funds = await asyncio.to_thread(Treasury.connect, self._folder)
+        funds = await asyncio.to_thread(Treasury.connect, self._folder, repairs_outbox=True)
         deployment = await asyncio.to_thread(funds.deploy)
         self._contracts = (funds, deployment)
         book = self._book
@@ -142,18 +144,15 @@ class RunningHost:
             await asyncio.sleep(WATCH_SECONDS)
 
     def _hear_remote_members(self) -> list[float]:
-        """Return when each connected member on the internet last sent anything, or else each in the local network."""
-        on_internet: dict[bytes, float] = {}
-        nearby: dict[bytes, float] = {}
+        """Return when each other IP address from which a member is connected last sent anything."""
+        heard: dict[str, float] = {}
         own_hosts = local_hosts(ANY_IPV4)
         for peer_id in self._node.peers:
             connection = self._node.transport.connection(peer_id)
-            member = self._admission.member_of(peer_id)
-            if connection and member and connection.host not in ("", *own_hosts) and not is_loopback(connection.host):
-                heard = on_internet if is_public(connection.host) else nearby
-                heard[member] = max(heard.get(member, 0.0), connection.last_received)
-                self._was_reached |= heard is on_internet and not connection.dialed
-        return list((on_internet or nearby).values())
+            if connection and connection.host not in ("", *own_hosts) and not is_loopback(connection.host):
+                heard[connection.host] = max(heard.get(connection.host, 0.0), connection.last_received)
+                self._was_reached |= is_public(connection.host) and not connection.dialed
+        return list(heard.values())
 
     # Callers
 
@@ -187,25 +186,28 @@ class RunningHost:
 
     def _new_caller(self, key: bytes) -> Caller:
         if key == self._operator_key:
-            return Caller(is_trusted=True, methods=self._trusted_api.methods() | self._operator_methods())
+            return Caller(self._trusted_api.methods() | self._operator_methods())
         member = self._book.with_key(key)
         assert member is not None and self._contracts is not None
         if member.is_service and member.name == HostService.VALIDATOR:
-            return Caller(is_trusted=True, methods=self._trusted_api.methods())
+            return Caller(self._trusted_api.methods())
+        budget = None if member.is_service else MemberBudget()
+        _, deployment = self._contracts
+        api = MemberApi(self._member_api, deployment, lambda: self._book, budget)
+        return Caller(api.methods() | {greeting.WELCOME: partial(self._welcome, member)}, budget)
 
-        caller = Caller(is_trusted=member.is_service)
+    async def _welcome(self, member: GroupMember) -> Any:
+        """Fund a newcomer, and return the deployment. Those who arrive together are funded in one block."""
+        assert self._contracts is not None
         funds, deployment = self._contracts
-
-        def charge(seconds: float) -> None:
-            caller.budget.charge(seconds, time.monotonic())
-
-        def welcome() -> Any:
-            funds.welcome(deployment, member)
-            return msgspec.json.decode(deployment.to_json())
-
-        api = MemberApi(self._member_api, deployment, lambda: self._book, charge)
-        caller.methods = api.methods() | {greeting.WELCOME: welcome}
-        return caller
+        if member not in self._welcomed:
+            self._newcomers.add(member)
+            async with self._welcoming:
+                if member not in self._welcomed:
+                    arrived, self._newcomers = self._newcomers | {member}, set()
+                    await asyncio.to_thread(funds.welcome, deployment, *(arrived - self._welcomed))
+                    self._welcomed |= arrived
+        return msgspec.json.decode(deployment.to_json())
 
     # The operator's requests. They are coroutines, so that they run on the event loop like all changes of the book.
 
@@ -237,7 +239,7 @@ class RunningHost:
         callers = self.endpoint.callers
         online = {key for key, caller in callers.items() if now - caller.heard_at < ONLINE_SECONDS}
         online |= {member for peer in self._node.peers if (member := self._admission.member_of(peer))}
-        slowed = {key for key, caller in callers.items() if not caller.is_trusted and caller.budget.delay(now)}
+        slowed = {key for key, caller in callers.items() if caller.budget and caller.budget.is_used_up(now)}
         found = self._surroundings
         return HostState(
             reach=reach.assess(self._options, found, was_reached=self._was_reached) if found else None,

@@ -3,6 +3,9 @@
 from dataclasses import dataclass
 from typing import Self
 
+from eth_typing import Address
+from eth_utils.address import to_canonical_address
+
 from hydra_node.chain.amounts import ETHER
 from hydra_node.chain.contracts import deploy, releases
 from hydra_node.chain.contracts.plan import Parameters, Profile
@@ -25,14 +28,19 @@ PARAMETERS = Parameters(
     # No phase is shorter than a home link needs to recover. A phase still ends as soon as the validator has voted.
     min_window=60,
     notice_seconds=60,
+    max_duration=60 * 86_400,
     round_seconds=600,
     # The only validator would also judge an appeal, so a long period would merely delay everybody's pay.
     appeal_seconds=10,
 )
 
 
-def wallet_of(folder: HostFolder) -> Wallet:
-    """Return the treasury's wallet. Like any other, it has a derived account on the network."""
+def account_of(folder: HostFolder) -> Address:
+    """Return the treasury's account. Like that of any wallet, it is derived for the network."""
+    return to_canonical_address(_wallet_of(folder).for_host(folder.identity().public_key).address)
+
+
+def _wallet_of(folder: HostFolder) -> Wallet:
     return Wallet.from_key(folder.secret("treasury"))
 
 
@@ -45,9 +53,10 @@ class Treasury:
     sender: Sender
 
     @classmethod
-    def connect(cls, folder: HostFolder) -> Self:
+    def connect(cls, folder: HostFolder, *, repairs_outbox: bool = False) -> Self:
         rpc = Rpc(folder.access(OPERATOR).url, chain_id=HOSTED_CHAIN)
-        return cls(folder, rpc, Sender(rpc, wallet_of(folder), private_directory(folder.path / "treasury")))
+        outbox = private_directory(folder.path / "treasury")
+        return cls(folder, rpc, Sender(rpc, _wallet_of(folder), outbox, repairs_outbox=repairs_outbox))
 
     def deploy(self) -> Deployment:
         """Deploy the contracts unless the network has them. Raises HydraError if they are lost or outdated."""

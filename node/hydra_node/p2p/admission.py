@@ -15,7 +15,8 @@ from hydra_node.p2p.errors import NotAdmittedError
 from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, SIGNATURE_SIZE, Identity, PeerId, peer_id_of, verify
 
 PASS_SIZE = PUBLIC_KEY_SIZE + SIGNATURE_SIZE
-MAX_MEMBERS = 1024
+MAX_MEMBERS = 256
+"""Few enough that a host has room for several peers of each."""
 _DOMAIN = "pass/1"
 
 

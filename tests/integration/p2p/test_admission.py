@@ -11,6 +11,7 @@ from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.errors import PeerUnreachableError
 from hydra_node.p2p.identity import Identity
 from hydra_node.p2p.node.peer import PeerNode, PeerOptions
+from hydra_node.p2p.transport import manager
 from tests.support.p2p.peers import address_of, peer, until
 
 
@@ -77,3 +78,16 @@ async def test_a_removed_member_loses_its_direct_connections_too(group: Group) -
     for target in (group.ann, group.host):
         with pytest.raises(PeerUnreachableError, match="only its members"):
             await group.eve.connect(address_of(target))
+
+
+async def test_a_member_with_many_peers_displaces_only_its_own(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(manager, "MAX_PEERS", 5)
+    eves, anns = (
+        PeerOptions(membership=each.admission.membership, client_mode=True) for each in (group.eve, group.ann)
+    )
+    async with contextlib.AsyncExitStack() as stack:
+        for _ in range(3):
+            await (await stack.enter_async_context(peer(group.host, options=eves))).connect(address_of(group.host))
+        newcomer = await stack.enter_async_context(peer(group.host, options=anns))
+        await newcomer.connect(address_of(group.host))
+        assert {group.ann.peer_id, newcomer.peer_id} <= set(group.host.peers)

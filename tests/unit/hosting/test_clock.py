@@ -6,15 +6,21 @@ from collections.abc import Callable, Iterable
 from types import SimpleNamespace
 
 import pytest
+from eth_account import Account
+from eth_account.signers.local import LocalAccount
+from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.devnet.embedded.api import decode_transaction
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.hosting import clock
 from hydra_node.hosting.clock import OutageDetector, PausingProducer
-from hydra_node.hosting.member_api import BURST_SECONDS, TIME_SHARE, TimeBudget
+from hydra_node.hosting.member_api import MemberBudget
 
 NIGHT = 8 * 3600
+TREASURY, MEMBER = Account.create(), Account.create()
+FUNDS = {to_canonical_address(each.address): 10**18 for each in (TREASURY, MEMBER)}
 Run = Callable[..., EvmChain]
 
 
@@ -22,9 +28,12 @@ Run = Callable[..., EvmChain]
 def run(monkeypatch: pytest.MonkeyPatch) -> Run:
     """Run a producer for ticks that are so many seconds apart, on a chain whose last block is a night old."""
 
-    def run(gaps: Iterable[float], *, is_paused: bool = False) -> EvmChain:
-        chain = EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, {})
-        producer = PausingProducer(chain, lambda: is_paused)
+    def run(gaps: Iterable[float], *, is_paused: bool = False, sender: LocalAccount | None = None) -> EvmChain:
+        chain = EvmChain.open(ChainDatabase.open(None), HOSTED_CHAIN, int(time.time()) - NIGHT, FUNDS)
+        producer = PausingProducer(chain, lambda: is_paused, to_canonical_address(TREASURY.address))
+        if sender:
+            transfer = {"to": sender.address, "gas": 21_000, "gasPrice": 10**9, "nonce": 0, "chainId": HOSTED_CHAIN}
+            producer.submit(decode_transaction(sender.sign_transaction(transfer).raw_transaction))
         now = [0.0]
         moments = itertools.accumulate(gaps)
 
@@ -50,6 +59,11 @@ def test_neither_a_night_switched_off_nor_one_asleep_counts(run: Run) -> None:
     assert seconds_passed(run([1] * 10, is_paused=True)) == 0
 
 
+def test_no_member_can_move_a_stopped_clock(run: Run) -> None:
+    assert seconds_passed(run([1] * 10, is_paused=True, sender=MEMBER)) == 0
+    assert seconds_passed(run([1] * 10, is_paused=True, sender=TREASURY)) == 1
+
+
 def test_an_idle_chain_keeps_time_with_few_blocks(run: Run) -> None:
     chain = run([2] * 200)
     assert 400 - clock.IDLE_BLOCK_SECONDS < seconds_passed(chain) <= 400
@@ -68,10 +82,10 @@ def test_the_host_is_cut_off_only_if_several_members_fall_silent_together() -> N
 
 
 def test_a_flood_gets_only_its_share_of_the_hosts_time() -> None:
-    budget, now, served = TimeBudget(), 1000.0, 0
+    budget, now, served = MemberBudget().seconds, 1000.0, 0
     while now < 1000 + 3600:
         now += budget.delay(now) + 1
         budget.charge(1, now)
         served += 1
-    assert served <= 3600 * TIME_SHARE + BURST_SECONDS + 2
-    assert budget.delay(now + BURST_SECONDS) == 0
+    assert served <= 3600 / 4 + budget.burst + 2
+    assert budget.delay(now + budget.burst) == 0

@@ -3,7 +3,7 @@
     member -> host   Greeting(secret, and an application if it is not a member yet)
     host -> member   GreetingReply(the host's release, and a refusal if any)
 
-A refusal is a code and not a text, so that a hostile host cannot tell a user which command to run.
+A refusal is a code and not a text, so that its remedy is this program's own advice.
 """
 
 from enum import StrEnum, auto

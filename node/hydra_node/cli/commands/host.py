@@ -157,7 +157,7 @@ def _show_invitation(output: Output, invitation: InvitationLinks) -> None:
         f"Phones open {invitation.page_link}"
     )
     if not invitation.page_link.startswith("https:"):
-        text += "\nThat page is not encrypted, and no router forwards it. For phones elsewhere, see --public-url."
+        text += "\nThat page is not encrypted, so use it only in a local network; for HTTPS, see --public-url."
     output.event("invitation", text, **asdict(invitation))
     if not output.as_json:
         segno.make_qr(invitation.page_link).terminal(compact=True)

@@ -233,7 +233,11 @@ class EthApi:
         # Estimates that share the GIL all end late. While a job's settlement is late, ever more participants try to
         # send it themselves. In turn, the first one gets through.
         async with self._estimating:
-            return hex(await asyncio.to_thread(lambda: estimate(self._state(tag), message, self._max_gas)))
+            return await asyncio.to_thread(self.estimate_gas, message, tag)
+
+    def estimate_gas(self, message: SimulatedCall, tag: BlockTag) -> str:
+        """Answer `eth_estimateGas` in this thread, without waiting for other estimates."""
+        return hex(estimate(self._state(tag), message, self._max_gas))
 
     def _send(self, raw: Data) -> str:
         return self.submit(decode_transaction(raw))

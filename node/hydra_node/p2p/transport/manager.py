@@ -28,7 +28,7 @@ from hydra_node.p2p.errors import (
     PeerUnreachableError,
     reason,
 )
-from hydra_node.p2p.identity import Identity, PeerId
+from hydra_node.p2p.identity import PUBLIC_KEY_SIZE, Identity, PeerId
 from hydra_node.p2p.tasks import TaskOwner, cancel_all
 from hydra_node.p2p.transport import handshake, tcp
 from hydra_node.p2p.transport.connection import Connection, Handler
@@ -176,15 +176,23 @@ class Transport:
                     connection.ping()
 
     def _limit_memory(self) -> None:
-        """Drop the largest consumers of the subnet that buffers most, since peer IDs are free to create."""
+        """Drop the largest consumers of the owner that buffers most."""
         held = {each: each.buffered for each in self._connections.values() if not each.closing}
         totals = Counter[str]()
         for connection, size in held.items():
-            totals[subnet_of(connection.host)] += size
+            totals[self._owner_of(connection)] += size
         while totals.total() > MAX_BUFFERED:
-            largest = max(held, key=lambda each: (totals[subnet_of(each.host)], held[each]))
-            totals[subnet_of(largest.host)] -= held.pop(largest)
+            largest = max(held, key=lambda each: (totals[self._owner_of(each)], held[each]))
+            totals[self._owner_of(largest)] -= held.pop(largest)
             largest.abort("too much of its data is buffered")
+
+    def _owner_of(self, connection: Connection) -> str:
+        member = self.admission.member_of(connection.peer_id) if self.admission else None
+        return self._owner(connection.host, member or b"")
+
+    def _owner(self, host: str, member_pass: bytes) -> str:
+        """Return what limits go by, since peer IDs are free: the member on a hosted network, and else the subnet."""
+        return subnet_of(host) if self.admission is None else member_pass[:PUBLIC_KEY_SIZE].hex()
 
     async def close(self) -> None:
         """Close all connections gracefully, then abort the rest. Disconnect callbacks are not called."""
@@ -225,7 +233,7 @@ class Transport:
                 else:
                     self._check_inbound(peer_id, proof.incarnation)
                 if peer_id not in self._connections and len(self._connections) >= MAX_PEERS:
-                    self._evict_for(tls.host)
+                    self._evict_for(self._owner(tls.host, proof.member_pass))
             except HandshakeFailedError as error:
                 handshake.write(tls, handshake.refusal_of(error))
                 tls.writer.close()
@@ -259,14 +267,14 @@ class Transport:
         if current is None and peer_id in self._committed:
             raise DuplicateConnectionError("an outbound dial is in progress")
 
-    def _evict_for(self, host: str) -> None:
-        """Evict from the subnet with most connections (peer IDs are free to create), or raise NotAdmittedError."""
+    def _evict_for(self, newcomer: str) -> None:
+        """Evict a peer of the owner that has the most connections, or raise NotAdmittedError."""
         incoming = [each for each in self._connections.values() if not (each.dialed or each.closing)]
-        victim = subnet_to_evict(Counter(subnet_of(each.host) for each in incoming), subnet_of(host))
+        victim = subnet_to_evict(Counter(map(self._owner_of, incoming)), newcomer)
         if not victim:
             raise NotAdmittedError("connection limit reached")
-        oldest = next(each for each in incoming if subnet_of(each.host) == victim)
-        oldest.abort("evicted in favor of a peer from another subnet")
+        oldest = next(each for each in incoming if self._owner_of(each) == victim)
+        oldest.abort("evicted in favor of a peer from another subnet or member")
 
     def _establish(
         self, tls: TlsStream, peer_id: PeerId, nonce: bytes, version: str, *, dialed: bytes | None, member_pass: bytes
