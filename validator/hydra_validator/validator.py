@@ -57,6 +57,7 @@ class Validator:
         recovery = Recovery(services.host.directory, services.report)
         await recovery.run(self._register)
         async with in_background(
+            recovery.watch_disk(),
             recovery.run(services.watch.run),
             recovery.run(services.keys.follow_revocations),
             recovery.run(partial(retention.fetch_results, services)),

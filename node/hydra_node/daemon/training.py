@@ -18,6 +18,7 @@ from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Event, Joined, Listener, Step, TrainerStarted
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.node.peer import PeerOptions
+from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs.registration import require_open
 from hydra_node.protocol.terms import usual_stake
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
@@ -105,7 +106,9 @@ async def train_within(
 
     async with governor.governing(apply):
         training = partial(train, host, client, governed, observe, lambda jobs: me.update(attending=tuple(jobs)))
-        await Recovery(host.directory, observe).run(training)
+        recovery = Recovery(host.directory, observe)
+        async with in_background(recovery.watch_disk()):
+            await recovery.run(training)
 
 
 @dataclass

@@ -58,6 +58,9 @@ class Cause(Enum):
     """A lock or a database is busy or being rebuilt, or another machine with the same wallet has taken a nonce."""
 
 
+_full_disks: dict[Path, dict[Cause, float]] = {}
+
+
 def cause_of(error: BaseException) -> Cause | None:
     """Return the cause of a failure, or None if trying again would not help."""
     origins = list(_origins(error))
@@ -134,22 +137,33 @@ class Recovery:
             raise error
 
         _log.debug("waiting after a failure", exc_info=error)
-        now = time.monotonic()
-        if now - self._failed_at.get(cause, -math.inf) > QUIET_SECONDS:
-            with contextlib.suppress(OSError):  # the listener may write to the same full disk
-                self._report(self._describe(cause, first))
-        self._failed_at[cause] = now
+        self._report_once(cause, first.what if isinstance(first, HydraError) else str(first))
         return cause
+
+    async def watch_disk(self) -> None:
+        """Report a full disk until canceled, even if the work only stalls and no error gets this far."""
+        while True:
+            await asyncio.sleep(MAX_PAUSE_SECONDS)
+            if is_disk_full(self._folder):
+                self._report_once(Cause.FULL_DISK, str(self._folder))
+
+    def _report_once(self, cause: Cause, what: str) -> None:
+        # A process has several of these objects, and all of them run into the same full disk.
+        failed_at = _full_disks.setdefault(self._folder, {}) if cause is Cause.FULL_DISK else self._failed_at
+        now = time.monotonic()
+        if now - failed_at.get(cause, -math.inf) > QUIET_SECONDS:
+            with contextlib.suppress(OSError):  # the listener may write to the same full disk
+                self._report(self._describe(cause, what))
+        failed_at[cause] = now
 
     async def wait(self, cause: Cause, pause: float = MAX_PAUSE_SECONDS) -> None:
         """Wait for `pause` seconds, and then until the disk has room if that was the cause."""
         await asyncio.sleep(pause)
         while cause is Cause.FULL_DISK and is_disk_full(self._folder):
-            self._failed_at[cause] = time.monotonic()
+            self._report_once(cause, str(self._folder))
             await asyncio.sleep(FIRST_PAUSE_SECONDS)
 
-    def _describe(self, cause: Cause, error: Exception) -> Notice:
-        what = error.what if isinstance(error, HydraError) else str(error)
+    def _describe(self, cause: Cause, what: str) -> Notice:
         if cause is Cause.FULL_DISK:
             return Notice(f"the disk is full ({what}); free some space, and work goes on by itself", Topic.DISK_FULL)
         if cause is Cause.CHAIN:

@@ -82,6 +82,17 @@ def small_disk(folder: Path) -> Iterator[None]:
             subprocess.run(["umount", "--lazy", folder], check=True)
 
 
+@contextlib.contextmanager
+def full_disk(folder: Path) -> Iterator[None]:
+    subprocess.run(["mount", "-o", "remount,size=200m", folder], check=True)  # the filler occupies memory
+    subprocess.run(["dd", "if=/dev/zero", f"of={folder}/filler", "bs=4k"], capture_output=True, check=False)
+    try:
+        yield
+    finally:
+        (folder / "filler").unlink()
+        subprocess.run(["mount", "-o", "remount,size=20g", folder], check=True)
+
+
 @pytest.fixture(scope="module")
 def group(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Group]:
     folder = tmp_path_factory.mktemp("mishaps")
@@ -157,14 +168,10 @@ def test_nodes_wait_for_space_and_say_so_once(group: Group) -> None:
     affected = (group.validator, group.ann)
     if not all(each.home.is_mount() for each in affected):
         pytest.skip("mounting a tmpfs needs root")
-    for each in affected:
-        subprocess.run(["mount", "-o", "remount,size=200m", each.home], check=True)  # the filler occupies memory
-        subprocess.run(["dd", "if=/dev/zero", f"of={each.home}/filler", "bs=4k"], capture_output=True, check=False)
-    for each in affected:
-        each.wait_for("disk_full")
-    time.sleep(20)  # the outage itself
-    for each in affected:
-        (each.home / "filler").unlink()
+    with full_disk(group.validator.home), full_disk(group.ann.home):
+        for each in affected:
+            each.wait_for("disk_full")
+        time.sleep(20)  # the outage itself
     group.goes_on()
     assert [len(each.events("disk_full")) for each in affected] == [1, 1]
     assert not any("Traceback" in each.output for each in affected)

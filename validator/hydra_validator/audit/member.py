@@ -8,6 +8,7 @@ too.
 import asyncio
 import contextlib
 import time
+from collections import deque
 from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from functools import partial
@@ -171,6 +172,7 @@ class CommitteeMember:
         self._enrollment = JoinedTrainers()
         self._lottery = Lottery()
         self._position: _Position | None = None
+        self._refusals = deque[str](maxlen=64)  # the latest that were reported
 
     @property
     def has_finished(self) -> bool:
@@ -320,7 +322,10 @@ class CommitteeMember:
         if isinstance(error, FollowerLostError):
             raise error
         if not offer.is_stored:
-            self._report(StepRefused(f"step {number} is not accepted: {error}", step=number))
+            text = f"step {number} is not accepted: {error}"
+            if text not in self._refusals:  # on a full disk, the same step fails again and again
+                self._refusals.append(text)
+                self._report(StepRefused(text, step=number))
             if not isinstance(error, InvalidStepError | CouldNotCheckError):
                 self._position = None  # it may have stopped halfway through the step
         elif not isinstance(error, InvalidStepError):

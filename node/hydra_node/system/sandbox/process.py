@@ -10,6 +10,7 @@ Example:
 
 import asyncio
 import contextlib
+import errno
 import inspect
 import logging
 import os
@@ -249,9 +250,9 @@ class SandboxProcess:
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
             raise CouldNotCheckError(f"its process sent a malformed reply ({error})") from error
         if isinstance(outcome, wire.Crashed):
-            is_bug = outcome.name != "OSError"  # a full disk is none, and its last line says all
-            detail = outcome.traceback if is_bug else outcome.traceback.rstrip().rpartition("\n")[2]
-            _log.warning("%s failed in its sandbox: %s", name, detail)
+            if outcome.traceback.rstrip().rpartition("\n")[2].startswith(f"OSError: [Errno {errno.ENOSPC}]"):
+                raise CouldNotCheckError("the disk is full") from OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            _log.warning("%s failed in its sandbox: %s", name, outcome.traceback)
             raise CouldNotCheckError(f"it failed with {outcome.name}")  # may be published, so no paths or URLs
         return outcome
 
