@@ -106,6 +106,16 @@ def test_the_archive_answers_like_memory(public: Network, tmp_path: Path, monkey
     assert history.find(events.JobOpened, job_id=-1) == history.find(events.JobOpened, sponsor="nobody") == []
 
 
+def test_an_empty_block_of_a_single_node_costs_one_request(anvil_network: Network, tmp_path: Path) -> None:
+    with FaultProxy(anvil_network.url, Plan()) as proxy:
+        history = reader(anvil_network, tmp_path, proxy.url).history
+        proxy.requests.clear()
+        for _ in range(5):
+            mine(anvil_network, 1)
+            history.poll()
+        assert proxy.requests == {"eth_getBlockByNumber": 5}
+
+
 def test_a_poll_stores_no_gap_and_outlasts_a_lagging_node(public: Network, tmp_path: Path) -> None:
     sponsor = public.client(tokens=100 * HYDRA)
     with FaultProxy(public.url, Plan()) as proxy:

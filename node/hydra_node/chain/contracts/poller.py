@@ -46,10 +46,9 @@ class Intervals:
         """Return these intervals, shortened as far as the windows of a deployment with these parameters require."""
         min_window = int(parameters["min_window"])
         appeal_period = int(parameters["appeal_seconds"]) + int(parameters["appeal_windows"]) * min_window
-        window = min(min_window, appeal_period)
         grace = int(parameters["grace_seconds"])  # which is all that a quorum must leave to the other voters
-        idle = min(self.idle, window / IDLE_POLLS_PER_WINDOW)
-        working = min(self.working, window / WORKING_POLLS_PER_WINDOW, grace / POLLS_PER_GRACE)
+        idle = min(self.idle, min(min_window, appeal_period) / IDLE_POLLS_PER_WINDOW)
+        working = min(self.working, idle, min_window / WORKING_POLLS_PER_WINDOW, grace / POLLS_PER_GRACE)
         return type(self)(max(idle, FASTEST_SECONDS), max(working, FASTEST_SECONDS))
 
     def of(self, pace: Pace) -> float:
