@@ -11,6 +11,7 @@ from eth_account.signers.local import LocalAccount
 from eth_utils.address import to_canonical_address
 
 from hydra_node.chain.finality import HOSTED_CHAIN
+from hydra_node.chain.rpc import clock as chain_clock
 from hydra_node.devnet.embedded.api import decode_transaction
 from hydra_node.devnet.embedded.evm import EvmChain
 from hydra_node.devnet.embedded.store import ChainDatabase
@@ -62,6 +63,15 @@ def test_neither_a_night_switched_off_nor_one_asleep_counts(run: Run) -> None:
 def test_no_member_can_move_a_stopped_clock(run: Run) -> None:
     assert seconds_passed(run([1] * 10, is_paused=True, sender=MEMBER)) == 0
     assert seconds_passed(run([1] * 10, is_paused=True, sender=TREASURY)) == 1
+
+
+def test_deadlines_are_shown_at_the_time_when_they_will_pass(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(chain_clock._Display, "lag_seconds", 0)
+    deadline = 1_800_000_000
+    after_a_night = chain_clock.format_timestamp(deadline + NIGHT)
+    for lag in (NIGHT, NIGHT + clock.IDLE_BLOCK_SECONDS):
+        chain_clock.show_dates_later_by(lag)
+        assert chain_clock.format_timestamp(deadline) == after_a_night
 
 
 def test_an_idle_chain_keeps_time_with_few_blocks(run: Run) -> None:

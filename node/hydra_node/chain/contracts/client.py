@@ -146,6 +146,8 @@ class ChainClient:
 
     def _poll(self) -> None:
         self.history.poll()
+        if self.rpc.host_key is not None:  # an outage while this process runs adds to the lag
+            clock.show_dates_later_by(time.time() - self.history.now)
 
     @cached_property
     def currency(self) -> Currency:

@@ -8,7 +8,7 @@ from hydra_node.chain.rpc.client import Rpc
 from hydra_node.errors import HydraError
 
 POLL_SECONDS = 0.2
-_MIN_SHOWN_LAG_SECONDS = 30  # the latest block of an idle host can be half as old
+_LAG_TOLERANCE_SECONDS = 30  # a shown date must not change with the age of an idle host's latest block
 
 
 class _Display:
@@ -43,7 +43,8 @@ async def wait_until(rpc: Rpc, timestamp: int, timeout: float) -> int:
 
 def show_dates_later_by(seconds: float) -> None:
     """Have `format_timestamp` allow for a hosted network's clock, which is behind by all of its downtime so far."""
-    _Display.lag_seconds = round(seconds) if seconds > _MIN_SHOWN_LAG_SECONDS else 0
+    if abs(seconds - _Display.lag_seconds) > _LAG_TOLERANCE_SECONDS:
+        _Display.lag_seconds = max(0, round(seconds))
 
 
 def format_timestamp(timestamp: int) -> str:
