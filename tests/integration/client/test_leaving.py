@@ -11,7 +11,6 @@ from hydra_node import Client, Config, HydraError, JobRequest, PaymentOptions, T
 from hydra_node.chain.bindings.events import Declined
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.daemon import background
 from hydra_node.daemon.enrollment import Enrollment
@@ -20,6 +19,7 @@ from hydra_node.session.registry import Rank, find_daemon, processes, register
 from hydra_node.system import supervisor
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time
 from tests.support.commands import PASSWORD, Command, save
+from tests.support.hosting import hosted
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 HYDRA = 10**18
@@ -149,20 +149,24 @@ def test_nothing_stops_without_the_password_or_the_chain_or_under_a_gateway(home
     assert daemon and find_daemon(folder) == daemon
 
 
-def test_everything_stops_if_the_host_is_gone(home: Path) -> None:
-    config = replace(funded(home, "eve").config, rpc=hosted.url_of(bytes(range(32)), "127.0.0.1:1"))
-    eve = Client(config)
-    entry = background.login_entry(home)
-    entry.install(background.command(home))
-    fields = {"keyring_entry": "", "escrow": "", "min_pay_wei": None, "variables": {}}
-    Enrollment(wallet="eve", trains=True, address=eve.address, **fields).save(home)  # type: ignore[arg-type]
-    folder = WalletNode(eve.session).folder
+def test_members_leave_a_hosted_network_even_if_they_were_removed(tmp_path: Path) -> None:
+    with hosted(tmp_path / "host") as host:
+        ann, eve = (host.member(tmp_path / name, name) for name in ("ann", "eve"))
+        funds = ann.balance().tokens_wei
+        ann.stake(100)
+        assert ann.leave().locked and ann.balance().unbonding_wei["trainer"] == 100 * HYDRA
+        assert ann.balance().tokens_wei == funds - 100 * HYDRA
 
-    with eve.session.start(lambda report: WalletNode(eve.session).serve(None, report, relays=False)):
-        assert supervisor.poll(lambda: find_daemon(folder), 60)
-        with pytest.raises(HydraError, match="not confirmed"):
-            Client(config, confirm=lambda _: False).leave()
-        assert is_running(eve) and entry.exists()
-        with pytest.raises(HydraError, match=r"(?s)everything has stopped, but nothing was claimed.*pip uninstall"):
-            eve.leave()
-        assert not is_running(eve) and not entry.exists()
+        entry = background.login_entry(eve.config.home)
+        try:
+            eve.volunteer.start(stake=100)
+            entry.install(background.command(eve.config.home))
+            host.network.remove("eve")
+            with pytest.raises(HydraError, match="not confirmed"):
+                Client(eve.config, password=PASSWORD, confirm=lambda _: False).leave()
+            assert background.enrolled_pid(eve.config.home) and entry.exists()
+            with pytest.raises(HydraError, match=r"(?s)everything has stopped, but nothing was claimed.*pip uninstall"):
+                Client(eve.config, password=PASSWORD).leave()
+            assert not (is_running(eve) or background.enrolled_pid(eve.config.home) or entry.exists())
+        finally:
+            eve.volunteer.stop()

@@ -16,7 +16,7 @@ from functools import partial
 from hydra_node.allreduce.core.log import Entry
 from hydra_node.allreduce.core.policy import Roster
 from hydra_node.allreduce.core.record import StepRecord
-from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled
+from hydra_node.chain.bindings.events import Accused, RoundOpened, RoundSettled, TrainerJoined
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.errors import HydraError
 from hydra_node.events import Notice
@@ -47,6 +47,9 @@ from hydra_validator.audit.seating import SeatAllocator, SeatView, applicants_to
 from hydra_validator.audit.timing import AuditTiming
 from hydra_validator.audit.workbench import Workbench
 from hydra_validator.events import AccusationJudged, StepRefused, StepsSkipped, ValidatorTopic
+
+REST_AFTER_SECONDS = 60.0
+"""How long a job that no trainer has joined keeps its sandboxes."""
 
 
 class MissedSteps:
@@ -173,6 +176,7 @@ class CommitteeMember:
         self._lottery = Lottery()
         self._position: _Position | None = None
         self._refusals = deque[str](maxlen=64)  # the latest that were reported
+        self._is_resting = False
 
     @property
     def has_finished(self) -> bool:
@@ -200,6 +204,7 @@ class CommitteeMember:
                 group.create_task(self._move_head())
                 group.create_task(self._replayer.run())
                 group.create_task(self._judge_accusations())
+                group.create_task(self._rest_until_joined())
 
     async def audit_next_step(self, position: _Position) -> bool:
         """Fetch and check the next step, draw its replays, and agree to certify it. False if nobody has it."""
@@ -240,6 +245,21 @@ class CommitteeMember:
                 return True
         return False
 
+    async def _rest_until_joined(self) -> None:
+        """Give up the sandboxes while the job waits for its first trainer, which may take days.
+
+        They are opened in advance because trainers usually come at once. Even for a tiny model, they take 500 MB.
+        """
+        await asyncio.sleep(REST_AFTER_SECONDS)
+        while not self._history.latest(TrainerJoined, job_id=self._job_id):
+            self._is_resting = True
+            self._bench.close()  # every time, since it spares a sandbox that is still loading
+            await self._watch.next_update()
+        if self._is_resting:
+            self._is_resting = False
+            with contextlib.suppress(HydraError):  # the first replay tries again, and reports a failure
+                await self._bench.compute("the model", partial(sandboxed.load_model, self._bench.setting))
+
     # Following
 
     async def _follow(self) -> None:
@@ -258,7 +278,8 @@ class CommitteeMember:
         position = self._position
         self._missed.on_head(self._certifier.head)
         if not self._certifier.head.launch:
-            await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
+            if not self._is_resting:
+                await self._bench.follow("the inputs", partial(sandboxed.prepare, self._bench.setting))
             return False
         if position is None or self._has_left_head(position):
             return await self._resume()
