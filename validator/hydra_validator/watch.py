@@ -11,7 +11,7 @@ from hydra_node.chain.bindings.base import ContractEvent, E
 from hydra_node.chain.bindings.events import Accepted, DrawRequested
 from hydra_node.chain.contracts import beacon
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.finality import LOCAL_CHAINS, finality_depth
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Listener, Notice
@@ -56,8 +56,8 @@ class Watch:
         updates = self.client.poller.subscribe()
         while True:
             try:
-                # The tick also applies a new pace, which the agents set after each update.
-                if await updates.next(Pace.WORKING if self.urgent else Pace.IDLE, tick=TICK_SECONDS):
+                # The tick also applies a new urgency, which the agents set after each update.
+                if await updates.next(Urgency.WORKING if self.urgent else Urgency.IDLE, tick=TICK_SECONDS):
                     self.is_connected = True
                 self.now = self._history.now
             except (RpcUnavailableError, RpcError) as error:

@@ -18,7 +18,7 @@ from hydra_node.chain.abi.reverts import TokenRefusedError
 from hydra_node.chain.bindings.events import Committed, JobOpened, TrainerJoined, TrainerLeft
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.finality import LOCAL_CHAINS
@@ -161,7 +161,7 @@ class Duties:
     async def _poll(self) -> list[Duty]:
         """Return the duties that are due, and that are not left to another process."""
         try:
-            if not await self._updates.next(Pace.IDLE, tick=TICK_SECONDS) and self.delayed_at:
+            if not await self._updates.next(Urgency.IDLE, tick=TICK_SECONDS) and self.delayed_at:
                 return []
             expects_more = await asyncio.to_thread(self._expects_more)  # first, or a duty could slip between the two
             pending = await asyncio.to_thread(self._list.pending)

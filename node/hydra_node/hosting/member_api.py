@@ -45,8 +45,8 @@ _MAX_PRECOMPILE = 0xFFFF
 
 
 @dataclass(slots=True)
-class Allowance:
-    """A token bucket, which holds up to `burst` and gains `rate` each second. Times are monotonic seconds."""
+class TokenBucket:
+    """Holds up to `burst` and gains `rate` each second. Times are monotonic seconds."""
 
     rate: float
     burst: float
@@ -64,8 +64,8 @@ class Allowance:
 class MemberBudget:
     """What one member may use: a quarter of a core's `seconds`, and `disk` bytes for about 2,000 transactions a day."""
 
-    seconds: Allowance = field(default_factory=lambda: Allowance(rate=0.25, burst=30.0))
-    disk: Allowance = field(default_factory=lambda: Allowance(rate=20e6 / 86_400, burst=20e6))
+    seconds: TokenBucket = field(default_factory=lambda: TokenBucket(rate=0.25, burst=30.0))
+    disk: TokenBucket = field(default_factory=lambda: TokenBucket(rate=20e6 / 86_400, burst=20e6))
 
     def is_used_up(self, now: float) -> bool:
         return bool(self.seconds.delay(now) or self.disk.delay(now))

@@ -107,7 +107,7 @@ async def test_peer_discovery_through_the_chain(home: Path, tmp_path: Path, monk
     deployment = home / "devnet" / "deployment.json"
     client = connect(known.rpc, deployment, WalletStore(home / "keystore").load("me", PASSWORD), tmp_path)
     monkeypatch.setenv("HYDRA_HOME", str(tmp_path))
-    monkeypatch.setattr(rendezvous, "ISOLATED_POLL_SECONDS", 0.5)
+    monkeypatch.setattr(rendezvous, "REDIAL_SECONDS", 0.5)
     await asyncio.to_thread(stake_up_to, client, HYDRA_TOKEN.parse("10 HYDRA"))
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.chain.contracts.plan import Parameters, Profile
-from hydra_node.chain.contracts.poller import FASTEST_SECONDS, Intervals, Pace, Poller, intervals_of
+from hydra_node.chain.contracts.poller import FASTEST_SECONDS, Intervals, Poller, Urgency, intervals_of
 from hydra_node.chain.deployment import Deployment, Origin
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.daemon.duties import HEAD_START
@@ -56,14 +56,14 @@ async def test_many_tasks_share_one_poll_and_an_own_transaction_starts_the_next(
     poller = Poller(poll := Mock(), Intervals(NEVER, NEVER))
     subscriptions = [poller.subscribe() for _ in range(20)]
     async with asyncio.timeout(30):
-        await asyncio.gather(*(each.next(Pace.WORKING) for each in subscriptions))
-        assert not await subscriptions[0].next(Pace.WORKING, tick=0.01)
+        await asyncio.gather(*(each.next(Urgency.WORKING) for each in subscriptions))
+        assert not await subscriptions[0].next(Urgency.WORKING, tick=0.01)
         assert poll.call_count == 1
 
-        waiting = asyncio.create_task(subscriptions[0].next(Pace.IDLE))
+        waiting = asyncio.create_task(subscriptions[0].next(Urgency.IDLE))
         poller.wake()
         assert await waiting
-        assert await subscriptions[1].next(Pace.IDLE), "a task that was busy meanwhile does not miss the poll"
+        assert await subscriptions[1].next(Urgency.IDLE), "a task that was busy meanwhile does not miss the poll"
     assert poll.call_count == 2
 
 
@@ -71,10 +71,10 @@ async def test_the_most_urgent_task_sets_the_pace() -> None:
     poller = Poller(Mock(), Intervals(idle=NEVER, working=SOON))
     idle, working = poller.subscribe(), poller.subscribe()
     async with asyncio.timeout(30):
-        await idle.next(Pace.IDLE)
-        waiting = asyncio.create_task(idle.next(Pace.IDLE))
+        await idle.next(Urgency.IDLE)
+        waiting = asyncio.create_task(idle.next(Urgency.IDLE))
         for _ in range(3):
-            await working.next(Pace.WORKING)
+            await working.next(Urgency.WORKING)
         assert await waiting
 
 
@@ -88,7 +88,7 @@ async def test_a_transaction_during_a_poll_starts_another() -> None:
     poller = Poller(poll, Intervals(NEVER, NEVER))
     updates = poller.subscribe()
     async with asyncio.timeout(30):
-        assert await updates.next(Pace.IDLE) and await updates.next(Pace.IDLE)
+        assert await updates.next(Urgency.IDLE) and await updates.next(Urgency.IDLE)
 
 
 async def test_a_failed_poll_is_raised_and_repeated_without_an_idle_interval() -> None:
@@ -96,5 +96,5 @@ async def test_a_failed_poll_is_raised_and_repeated_without_an_idle_interval() -
     updates = poller.subscribe()
     async with asyncio.timeout(30):
         with pytest.raises(RpcUnavailableError):
-            await updates.next(Pace.IDLE)
-        assert await updates.next(Pace.IDLE)
+            await updates.next(Urgency.IDLE)
+        assert await updates.next(Urgency.IDLE)

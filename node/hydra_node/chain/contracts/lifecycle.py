@@ -18,7 +18,7 @@ from hydra_node.chain.bindings.events import (
 )
 from hydra_node.chain.bindings.structs import Job, TrainingTerms
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import Projection, RoundSummary, projection_of_job
 from hydra_node.chain.enums import Kind, Stage, State
 from hydra_node.chain.events.store import EventStore
@@ -119,7 +119,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
     was_due = False
     updates = client.poller.subscribe()
     while True:
-        await updates.next(Pace.WORKING)
+        await updates.next(Urgency.WORKING)
         if not client.history.latest(JobUpdated, job_id=job_id):  # it may be newer than the last poll
             await asyncio.to_thread(client.history.refresh)
         job = job_state(client.history, job_id)

@@ -1,7 +1,7 @@
 """The one poller of a connection. Every task that follows the chain waits for it, and then reads the event store.
 
 Endpoints count requests, and a hosted network's single process answers all of its members. So no task has a timer of
-its own, and the requests do not depend on the number of tasks or jobs. The most urgent waiter sets the pace, and
+its own, and the requests do not depend on the number of tasks or jobs. The most urgent waiter sets the interval, and
 nothing is polled while nobody waits. The connection's own transactions start a poll at once.
 """
 
@@ -26,7 +26,7 @@ POLLS_PER_GRACE = 10
 WORKING_POLLS_PER_WINDOW = 30  # validators leave a tenth of a phase for their transaction, and this takes a third of it
 
 
-class Pace(Enum):
+class Urgency(Enum):
     """How soon a task needs news."""
 
     IDLE = auto()
@@ -37,7 +37,7 @@ class Pace(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Intervals:
-    """The seconds between polls at each pace."""
+    """The seconds between polls at each urgency."""
 
     idle: float
     working: float
@@ -51,8 +51,8 @@ class Intervals:
         working = min(self.working, idle, min_window / WORKING_POLLS_PER_WINDOW, grace / POLLS_PER_GRACE)
         return type(self)(max(idle, FASTEST_SECONDS), max(working, FASTEST_SECONDS))
 
-    def of(self, pace: Pace) -> float:
-        return self.idle if pace is Pace.IDLE else self.working
+    def of(self, urgency: Urgency) -> float:
+        return self.idle if urgency is Urgency.IDLE else self.working
 
 
 DEVNET_INTERVALS = Intervals(idle=FASTEST_SECONDS, working=FASTEST_SECONDS)
@@ -92,7 +92,7 @@ class Poller:
         self._intervals = intervals
         self._last = _Poll()
         self._woken_at = -math.inf
-        self._waiters: dict[Future[_Poll], Pace] = {}
+        self._waiters: dict[Future[_Poll], Urgency] = {}
         self._is_running = False
 
     def subscribe(self) -> "Subscription":
@@ -105,13 +105,13 @@ class Poller:
             self._woken_at = time.monotonic()
             self._changed.notify()
 
-    async def _after(self, seen: _Poll | None, pace: Pace) -> _Poll:
-        """Return the last poll if it is neither `seen` nor too old for the pace, and otherwise the next one."""
+    async def _after(self, seen: _Poll | None, urgency: Urgency) -> _Poll:
+        """Return the last poll if it is neither `seen` nor too old for the urgency, and otherwise the next one."""
         waiter = Future[_Poll]()
         with self._changed:
-            if self._last is not seen and self._seconds_until_due(pace) > 0:
+            if self._last is not seen and self._seconds_until_due(urgency) > 0:
                 return self._last
-            self._waiters[waiter] = pace
+            self._waiters[waiter] = urgency
             self._changed.notify()
             if not self._is_running:
                 # A daemon, because a request waits for as long as an outage lasts.
@@ -124,11 +124,11 @@ class Poller:
                 self._waiters.pop(waiter, None)
                 self._changed.notify()
 
-    def _seconds_until_due(self, pace: Pace) -> float:
+    def _seconds_until_due(self, urgency: Urgency) -> float:
         if self._woken_at >= self._last.began:
             return 0.0
         # One failure must not cost a second interval, which a window has no room for.
-        interval = self._intervals.of(Pace.WORKING if self._last.error else pace)
+        interval = self._intervals.of(Urgency.WORKING if self._last.error else urgency)
         return self._last.ended + interval - time.monotonic()
 
     def _run(self) -> None:
@@ -165,11 +165,11 @@ class Subscription:
         self._poller = poller
         self._seen: _Poll | None = None
 
-    async def next(self, pace: Pace, *, tick: float | None = None) -> bool:
-        """Wait until the event store is newer than at the last call, and no older than the pace allows.
+    async def next(self, urgency: Urgency, *, tick: float | None = None) -> bool:
+        """Wait until the event store is newer than at the last call, and no older than the urgency allows.
 
         Args:
-            pace: How soon the caller needs news.
+            urgency: How soon the caller needs news.
             tick: Seconds after which to return anyway, for a task that also watches something other than the chain.
                 It sends no request, and does not apply before the first poll has ended.
 
@@ -181,7 +181,7 @@ class Subscription:
         """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(tick if self._seen else None) as timeout:
-                self._seen = await self._poller._after(self._seen, pace)
+                self._seen = await self._poller._after(self._seen, urgency)
         if timeout.expired():
             return False
         assert self._seen is not None

@@ -24,7 +24,7 @@ from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, R
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.deployment import chain_name
 from hydra_node.chain.enums import Kind, State
@@ -445,7 +445,7 @@ class Relayer:
             # Before the history is read, so that a step that has just finished is seen in it and not repeated.
             running = {name: task for name, task in running.items() if not task.done()}
             try:
-                await updates.next(self._pace(), tick=TICK_SECONDS)
+                await updates.next(self._urgency(), tick=TICK_SECONDS)
                 due = await asyncio.to_thread(self._due_steps)
             except (HydraError, OSError) as error:
                 log.warning("relaying is delayed: %s", error)
@@ -453,9 +453,9 @@ class Relayer:
                 continue
             running |= {name: tasks.start(attempt(step)) for name, step in due.items() if name not in running}
 
-    def _pace(self) -> Pace:
+    def _urgency(self) -> Urgency:
         """Hurry while a campaign takes data, since browsers are then told how much time and room is left."""
-        return Pace.WORKING if self.open_campaigns() else Pace.IDLE
+        return Urgency.WORKING if self.open_campaigns() else Urgency.IDLE
 
     def _due_steps(self) -> dict[str, Callable[[], None]]:
         """Return the steps that are due. Steps of the same name must not overlap."""

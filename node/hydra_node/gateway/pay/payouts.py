@@ -14,7 +14,7 @@ from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings.events import Accused, JobEnded
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rewards import claim
 from hydra_node.errors import HydraError
 from hydra_node.events import GatewayResult, Listener, Notice, Topic
@@ -118,7 +118,7 @@ class Payouts:
         updates = self._client.poller.subscribe()
         while True:
             with contextlib.suppress(HydraError):  # the gateway's trainer reports an outage
-                await updates.next(Pace.IDLE)
+                await updates.next(Urgency.IDLE)
             await asyncio.to_thread(self._try, "follow the jobs", self.follow_jobs)
             self._followed.set()
             await asyncio.sleep(PAYMENT_SECONDS)

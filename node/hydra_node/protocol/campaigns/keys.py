@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn, Revealed, Revoked, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import validator_weights
 from hydra_node.chain.enums import State
 from hydra_node.chain.events.store import EventStore
@@ -190,7 +190,7 @@ class KeyExchange:
         is_failing = False
         while True:
             try:
-                await updates.next(Pace.IDLE)  # a request for keys makes its own check
+                await updates.next(Urgency.IDLE)  # a request for keys makes its own check
                 await asyncio.to_thread(self._forget_revoked)
                 is_failing = False
             except HydraError as error:

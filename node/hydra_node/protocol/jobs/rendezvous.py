@@ -13,7 +13,7 @@ from ipaddress import IPv6Address, ip_address
 
 from hydra_node.chain.bindings.events import PeerAnnounced
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import last_weight_changes, running_jobs, staked_wallets
 from hydra_node.chain.enums import Role
 from hydra_node.errors import HydraError
@@ -26,8 +26,6 @@ from hydra_node.protocol.jobs.registration import bind_peer, bound_peers
 log = logging.getLogger(__name__)
 
 MAX_BOOTSTRAP_PEERS = 16
-ISOLATED_POLL_SECONDS = 5.0
-CONNECTED_POLL_SECONDS = 600.0
 REDIAL_SECONDS = 5.0
 _NEWS_SECONDS = 1.0  # for which redialing waits for a poll
 
@@ -86,10 +84,11 @@ def _addresses(client: ChainClient, wallets: Iterable[str]) -> list[PeerAddress]
 
 @contextlib.asynccontextmanager
 async def discover_peers(node: PeerNode, client: ChainClient) -> AsyncIterator[None]:
-    """Bootstrap from announced peers in the background: frequently while the node is isolated, then occasionally.
+    """Bootstrap from announced peers in the background, for as long as the node runs.
 
-    The occasional refresh merges disjoint networks that share a chain. The node also stays connected to the
-    validators, so that they obtain its work even if Sybils hide its provider records.
+    Having contacts is no reason to stop: they may be gone, or cut off from peers that have restarted at other
+    addresses. The node also stays connected to the validators, so that they obtain its work even if Sybils hide its
+    provider records.
     """
     tasks = TaskOwner()
     tasks.start(_discover(node, client))
@@ -108,7 +107,7 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
         isolated = not (node.dht.contacts or node.peers)  # peers behind NAT are not contacts
         warning = ""
         try:
-            await updates.next(Pace.IDLE)
+            await updates.next(Urgency.IDLE)
             announced = await asyncio.to_thread(_staked_peers, client)
         except HydraError as error:
             warning = f"failed to read peer announcements from the chain: {error}"
@@ -121,7 +120,7 @@ async def _discover(node: PeerNode, client: ChainClient) -> None:
         if warning and warning != last_warning:
             log.warning("%s", warning)
             last_warning = warning
-        await asyncio.sleep(CONNECTED_POLL_SECONDS if node.dht.contacts else ISOLATED_POLL_SECONDS)
+        await asyncio.sleep(REDIAL_SECONDS)
 
 
 async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
@@ -138,7 +137,7 @@ async def _stay_connected(node: PeerNode, client: ChainClient) -> None:
     async with asyncio.TaskGroup() as group:
         while True:
             try:
-                await updates.next(Pace.IDLE, tick=_NEWS_SECONDS)
+                await updates.next(Urgency.IDLE, tick=_NEWS_SECONDS)
                 for address in await asyncio.to_thread(validator_peers, client):
                     if address not in dialing and _is_dialable(node, address):
                         dialing.add(address)

@@ -24,7 +24,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -355,7 +355,7 @@ class Submitter:
         with if_interrupted(self._report, interrupted):
             updates = self._client.poller.subscribe()
             while self._client.history.now < start:
-                await updates.next(Pace.IDLE)
+                await updates.next(Urgency.IDLE)
             submission = await self._wait_for_finality(opening)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)

@@ -9,7 +9,7 @@ from msgspec import structs
 
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.tasks import race
@@ -60,7 +60,7 @@ class JobMonitor:
         """Update the attributes after each poll, until canceled."""
         updates = self.client.poller.subscribe()
         while True:
-            await self.retry(lambda: updates.next(Pace.WORKING))
+            await self.retry(lambda: updates.next(Urgency.WORKING))
             self._read_history()
             self._polled.set()
             self._polled.clear()

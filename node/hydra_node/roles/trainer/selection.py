@@ -17,7 +17,7 @@ from hydra_node.allreduce.options import MAX_FIRST_VIEW
 from hydra_node.chain.bindings.events import TrainerBanned, TrainerJoined, TrainingOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state, training_terms
-from hydra_node.chain.contracts.poller import Pace
+from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.contracts.projection import running_jobs
 from hydra_node.chain.enums import State
 from hydra_node.compute.engine import profiler
@@ -180,7 +180,7 @@ class JobFinder:
         while True:
             reason = self._pause_reason()
             try:
-                await updates.next(self._pace(), tick=TICK_SECONDS)
+                await updates.next(self._urgency(), tick=TICK_SECONDS)
                 # Trying jobs out takes as long as their sponsors like, and ends in locking stake.
                 chosen = None if reason else await race(self._first_suitable(), self._until_paused())
             except HydraError as error:
@@ -199,14 +199,14 @@ class JobFinder:
                 self.report(Notice(text, Topic.WAITING))
                 reported = text
 
-    def _pace(self) -> Pace:
+    def _urgency(self) -> Urgency:
         """Hurry while a job that this wallet can afford is forming, since its first roster is drawn soon after."""
         history = self.client.history
         stakes = [training_terms(history, job_id).stake for job_id in _training_jobs(self.client, State.FORMING)]
         if not stakes or self._pause_reason():
-            return Pace.IDLE
+            return Urgency.IDLE
         is_affordable = min(stakes) <= self.options.stake or min(stakes) <= free_stake(history, self.client.address)
-        return Pace.WORKING if is_affordable else Pace.IDLE
+        return Urgency.WORKING if is_affordable else Urgency.IDLE
 
     def _pause_reason(self) -> str:
         return self.options.pause_reason() if self.options.follow else ""
@@ -332,7 +332,7 @@ class JobFinder:
         updates = self.client.poller.subscribe()
         while True:
             with contextlib.suppress(HydraError):  # `_wait_for_job` reports it
-                await updates.next(Pace.IDLE)
+                await updates.next(Urgency.IDLE)
             forming = set(_training_jobs(self.client, State.FORMING)) - tried
             if not forming or self.options.pause_reason():
                 continue

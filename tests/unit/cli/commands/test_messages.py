@@ -8,7 +8,8 @@ import pytest
 
 from hydra_node import Client
 from hydra_node.chain.amounts import HYDRA_TOKEN
-from hydra_node.chain.bindings.events import Accused, TrainerJoined
+from hydra_node.chain.bindings.events import Accused, Allocated
+from hydra_node.chain.enums import Role
 from hydra_node.cli.commands import tokens
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.claims import Rewards
@@ -23,7 +24,8 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
 ) -> None:
     client = MagicMock(currency=HYDRA_TOKEN, address="0xMe")
     client.history = FakeHistory(
-        make_event(TrainerJoined, job_id=3, trainer="0xMe"), make_event(Accused, job_id=3, number=7, accuser="0xMe")
+        make_event(Allocated, job_id=3, role=Role.TRAINER, operator="0xMe", amount=125 * 10**18),
+        make_event(Accused, job_id=3, number=7, accuser="0xMe"),
     )
     client.settlements.round(3).appeal_end = 0
     allocated = (0, 125 * 10**18, 0, 0)  # by role, before and after
