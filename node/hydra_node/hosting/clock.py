@@ -52,7 +52,7 @@ def is_block_due(*, ahead: float, since_transaction: float, since_block: float, 
         has_transactions: Whether any can be mined.
     """
     if has_transactions:
-        return ahead >= 1 or since_block >= 1
+        return ahead >= 0 or since_block >= 1  # the block may take the clock's next second, but no later one
     return ahead >= (1 if since_transaction < BUSY_SECONDS else IDLE_BLOCK_SECONDS)
 
 
@@ -99,4 +99,4 @@ class PausingProducer(BlockProducer):
                 mined_at = ticked_at
                 with self._building:
                     self._build()
-                self._now = max(self._now, self.chain.head.timestamp)
+                self._now = max(self._now, self.chain.head.timestamp - 1)
