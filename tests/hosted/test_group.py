@@ -56,7 +56,7 @@ def test_a_group_trains_through_a_power_cut_and_keeps_others_out(tmp_path: Path)
     with hosted_group.group(tmp_path, str(BASE_PYTHON)) as group:
         # One command each, and one for the job.
         invitation = group.set_up()
-        assert f"/{group.network.address(HOST)}:8470+" in invitation["link"]
+        assert f"/{group.network.address(HOST)}:8490+" in invitation["link"]
         first = finish(group.start_job(ANN, "first"))
         assert (group.home(ANN) / "first" / "model.onnx").exists()
         assert "A host admitted the trainers" in (group.home(ANN) / "first" / "README.md").read_text()

@@ -133,9 +133,11 @@ class Client:
             name: What a host calls you. Default: your user name on this computer.
             replace: Whether to overwrite the settings of another network, instead of raising an error.
         """
+        from hydra_node.daemon.onboarding import following_host
         from hydra_node.roles.participant import networks
 
-        return networks.join(self.session, link, rpc, replace=replace, name=name)
+        with following_host(self.session):
+            return networks.join(self.session, link, rpc, replace=replace, name=name)
 
     def leave(self) -> Departure:
         """Take no more work, claim all pay and refunds, and unbond and withdraw all stake. Repeat it until all is back.

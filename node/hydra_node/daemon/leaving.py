@@ -11,6 +11,7 @@ from hydra_node.chain.bindings.events import Accepted
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import retained_until
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
+from hydra_node.chain.rpc.greeting import NotAMemberError
 from hydra_node.chain.tx.outbox import TxState
 from hydra_node.daemon import background, folder_of
 from hydra_node.daemon.enrollment import Enrollment
@@ -76,9 +77,12 @@ def _connect(session: Session) -> ChainClient:
             _stop_volunteer(session)
             background.login_entry(session.config.home).remove()
         background.stop(WalletNode(session).folder)
+        remedy = "repeat this command when the host is back. If it is gone for good"
+        if isinstance(error, NotAMemberError):
+            remedy = "your credits stay with this wallet, should the host invite you again. Otherwise"
         raise HydraError(
             f"everything has stopped, but nothing was claimed or unbonded: {error.what}",
-            remedy=f"repeat this command when the host is back. If it is gone for good:\n{_how_to_uninstall(session)}",
+            remedy=f"{remedy}:\n{_how_to_uninstall(session)}",
         ) from error
     return client
 

@@ -2,10 +2,12 @@
 
 import contextlib
 import time
+from collections.abc import Iterator
 
 from msgspec.structs import replace
 
 from hydra_node.chain.enums import Role
+from hydra_node.chain.rpc import hosted
 from hydra_node.chain.tx.transactions import funding_remedy
 from hydra_node.chain.wallet.password import Password
 from hydra_node.daemon import LOG_FILE, activity, background, folder_of, pause, saved_password
@@ -98,6 +100,34 @@ def start_serving(session: Session) -> int:
     text = f"the node runs as process {record.pid}, and does not train{caveat}; see: {node.status_command}"
     session.report(VolunteerStarted(text, record.pid, stake_wei=0))
     return record.pid
+
+
+@contextlib.contextmanager
+def following_host(session: Session) -> Iterator[None]:
+    """Restart the wallet's daemon if the block saves new addresses of its host, since it would wait at the old ones."""
+    before = hosted.access_in(session.config.rpc)
+    yield
+    after = hosted.access_in(session.config.rpc)
+    if not before or not after or before.secret != after.secret or set(before.addresses) == set(after.addresses):
+        return
+    home = session.config.home
+    folder = WalletNode(session).folder
+    enrollment = Enrollment.load(home) if background.enrolled_pid(home) else None
+    is_enrolled = enrollment is not None and enrollment.wallet == session.wallet_name
+    running = find_daemon(folder)
+    if not is_enrolled and not (running and running.rank is Rank.SERVICE):
+        return
+
+    password = verified_password(session)
+    session.report(Busy("restarting the background node with the host's new address"))
+    with background.warning_if_lost(session):
+        if is_enrolled:
+            background.stop(folder_of(home))
+            child = background.spawn(session, Mode.ENROLLED, password)
+            child.wait_until_ready(lambda: background.enrolled_pid(home), background.START_SECONDS)
+        elif running:
+            background.stop(folder, lambda each: each.rank is Rank.SERVICE)
+            background.ensure_running(session, Mode.ON_DEMAND if running.until_idle else Mode.SERVE)
 
 
 def verified_password(session: Session) -> Password:
@@ -195,6 +225,9 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
     client, address = session.reader, session.address
     missing = max(0, stake - _holdings(session))
     needs_gas = not client.rpc.balance_of(address)
+    if needs_gas and session.host_key is not None:  # every member has more than it can spend
+        remedy = f"run: hydra-node volunteer start LINK --wallet {session.wallet_name}"
+        raise HydraError(f"the wallet {session.wallet_name!r} has not joined this network", remedy=remedy)
     lacking = []
     if missing:
         lacking.append(f"{client.currency.format(missing, 'up')} to stake")

@@ -34,7 +34,7 @@ class HostOptions(Options):
 
     address: Annotated[str, COMMON] = "auto"
     """DNS name or IP address at which members reach this machine. Default: "auto", which asks the router."""
-    port: Annotated[int, Meta(ge=1, le=65535), COMMON] = 8470
+    port: Annotated[int, Meta(ge=1, le=65535), COMMON] = 8490
     """The one TCP port that members must be able to reach."""
     page_port: Annotated[int, Meta(ge=1, le=65535), COMMON] = 8480
     """Port of the page for phones."""

@@ -18,6 +18,7 @@ from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.client.client import Client
+from hydra_node.daemon.onboarding import following_host
 from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
@@ -115,7 +116,7 @@ class HostedNetwork:
 
     Example:
         >>> network = HostedNetwork(Client())
-        >>> network.start().invitations[-1].link
+        >>> network.start().invitations[0].link
         'hydra://join/...'
     """
 
@@ -157,7 +158,8 @@ class HostedNetwork:
                 self._boot_entry().remove()
 
             if is_member:
-                self._update_own_addresses(state)
+                with following_host(session):
+                    self._update_own_addresses(state)
             else:
                 self._join(state)
             if len(self._book().invitations) == 1:  # the owner's own
@@ -267,8 +269,10 @@ class HostedNetwork:
         """
         path = Path(file).absolute()
         self._require_network()
-        if path.exists() or not path.parent.is_dir() or path.is_relative_to(self._folder.path):
-            expected = f"a new file in an existing folder outside {self._folder.path}"
+        if path.exists():
+            raise HydraError(f"{path} already exists", remedy="name a new file")
+        if not path.parent.is_dir() or path.is_relative_to(self._folder.path):
+            expected = f"a file in an existing folder outside {self._folder.path}"
             raise HydraError(f"cannot write the backup to {path}", expected=expected)
         with self._locked():
             self._session.report(Busy("waiting for the backup"))
@@ -287,6 +291,12 @@ class HostedNetwork:
             raise HydraError("this home already hosts a network", remedy=remedy)
         self._session.report(Busy("waiting for the backup to be unpacked"))
         backup.restore(file, self._folder)
+        if not self._session.has_wallet:
+            self._session.note(
+                "warning: this home has no wallet, so you join as a new member. Your earlier jobs and credits belong "
+                f"to your earlier wallet; to use it, copy its file to {self._session.keystore}, "
+                "and run: hydra-node join LINK --wallet NAME"
+            )
 
     def _prepare_to_join(self) -> None:
         """Fail, or ask for the password, before anything has started."""
@@ -353,6 +363,8 @@ class HostedNetwork:
             networks.enter_hosted(self._session, link, membership.choose_name(""))
         finally:
             self._rpc().request(operator_api.REVOKE, invitation.number)
+        wallet = self._session.wallet_file.path
+        self._session.note(f"your wallet is {wallet}; back it up with its password, since `host backup` leaves it out")
 
     def _update_own_addresses(self, state: HostState) -> None:
         session = self._session

@@ -13,7 +13,9 @@ from typing import TYPE_CHECKING, Self
 
 import numpy as np
 
+from hydra_node.chain.bindings.events import JobOpened
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.contracts.lifecycle import opening
 from hydra_node.chain.deployment import chain_name
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.system import filesystem
@@ -39,7 +41,12 @@ class KeptCheckpoints:
     def of_job(cls, home: Path, client: ChainClient, job_id: int) -> Self:
         """Return the checkpoints of a paid job, which need not exist."""
         network = f"{chain_name(client.rpc)}-{client.deployment.fingerprint}"
-        return cls(home / "checkpoints" / network / f"job-{job_id}")
+        name = f"job-{job_id}"
+        if client.rpc.host_key is not None:  # a host that restores a backup gives the later numbers to other jobs
+            if not client.history.latest(JobOpened, job_id=job_id):
+                client.history.refresh()
+            name += f"-{opening(client.history, job_id).block_hash[:4].hex()}"
+        return cls(home / "checkpoints" / network / name)
 
     def steps(self) -> list[int]:
         """Return the steps whose states are kept, in ascending order."""

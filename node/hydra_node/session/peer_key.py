@@ -65,10 +65,12 @@ async def require_unused(guest: Host, peer_id: PeerId, known: Sequence[PeerAddre
     if answered not in (None, own_run):
         host = guest.node.remote_host(peer_id)
         place = f"at {host}" if host else "behind a relay"
+        is_hosted = guest.node.admission is not None  # where a wallet that has not joined gets no funds
+        command = "volunteer start LINK --wallet NEW_NAME" if is_hosted else "wallet new NAME"
         raise WalletInUseError(
             f"this wallet already runs a node on another machine or in another data directory, {place}",
             expected="one trainer, validator or gateway for each wallet",
-            remedy="stop that one first, or give this machine its own wallet: hydra-node wallet new NAME",
+            remedy=f"stop that one first, or give this machine its own wallet: hydra-node {command}",
         )
 
 

@@ -15,9 +15,12 @@ import pytest
 import requests
 
 from hydra_node import Client, Config, HostedNetwork, HydraError
+from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted import access_in
+from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
+from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from tests.support.commands import PASSWORD, run_in
 from tests.support.hosting import Hosted, hosted
@@ -39,7 +42,8 @@ def processes_of(host: Hosted) -> list[psutil.Process]:
 
 
 def test_a_killed_host_resumes_with_its_options_its_links_and_its_clock(host: Hosted, tmp_path: Path) -> None:
-    link = host.network.invite().link
+    link = host.network.status().invitations[0].link
+    host.network.invite(uses=1)  # for one person, so it must not be printed in place of the group's link
     ann = host.member(tmp_path / "ann", "ann")
     host.network.grant("ANN", 5)
     rpc = ann.session.reader.rpc
@@ -73,7 +77,7 @@ def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: P
     file = tmp_path / "network.zip"
     host.network.backup(file)
     assert file.stat().st_mode & 0o077 == 0 and ann.balance().stake_wei["trainer"] == 123 * HYDRA
-    with pytest.raises(HydraError, match="a new file"):
+    with pytest.raises(HydraError, match="already exists"):
         host.network.backup(file)
     with pytest.raises(HydraError, match="already hosts"):
         host.network.start(restore=file)
@@ -89,6 +93,29 @@ def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: P
         # The wallet's file is all that a member needs.
         shutil.copytree(ann.session.keystore, tmp_path / "new" / "keystore")
         assert Client(Config(home=tmp_path / "new"), password=PASSWORD).join(invitation.link).address == ann.address
+
+
+def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
+    ann = host.member(tmp_path / "ann", "ann")
+    home = ann.config.home
+    try:
+        first_process = ann.volunteer.start()
+        host.network.backup(tmp_path / "network.zip")
+        host.network.stop()
+        with pytest.raises(HydraError, match="no deadline passes while it is down"):
+            Rpc(ann.config.rpc, retry_timeout=0).request("eth_blockNumber")
+
+        with hosted(tmp_path / "moved", restore=tmp_path / "network.zip") as moved:
+            ann.join(moved.network.status().invitations[0].link)
+            assert background.enrolled_pid(home) not in (None, first_process)
+            log = WalletNode(ann.session).folder / LOG_FILE
+            assert supervisor.poll(lambda: log.read_text().count("waiting for a training job") >= 2, 120)
+
+            ann.session.wallets.new("second", PASSWORD)
+            refused = run_in(home, "volunteer", "start", "--wallet", "second", "--yes")
+            assert refused.returncode == 2 and "--wallet second" in refused.stderr, refused.stderr
+    finally:
+        ann.volunteer.stop()
 
 
 def test_bad_input_changes_nothing(tmp_path: Path) -> None:

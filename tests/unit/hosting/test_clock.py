@@ -60,6 +60,11 @@ def test_neither_a_night_switched_off_nor_one_asleep_counts(run: Run) -> None:
     assert seconds_passed(run([1] * 10, is_paused=True)) == 0
 
 
+def test_a_transaction_is_mined_at_once_but_does_not_speed_up_the_clock(run: Run) -> None:
+    assert seconds_passed(run([0.05], sender=MEMBER)) == 1
+    assert seconds_passed(run([0.125] * 80, sender=MEMBER)) == 10
+
+
 def test_no_member_can_move_a_stopped_clock(run: Run) -> None:
     assert seconds_passed(run([1] * 10, is_paused=True, sender=MEMBER)) == 0
     assert seconds_passed(run([1] * 10, is_paused=True, sender=TREASURY)) == 1

@@ -22,21 +22,21 @@ def reach(address: str = "auto", *, was_reached: bool = False, own_host: str = L
 
 def test_a_link_has_the_routers_address_and_one_for_the_same_home() -> None:
     found = reach(mapped=Endpoint(PUBLIC, 50000))
-    assert (found.addresses, found.problem) == ((f"{PUBLIC}:50000", f"{LAN}:8470"), "")
-    assert reach(own_host=PUBLIC).addresses == (f"{PUBLIC}:8470",)
+    assert (found.addresses, found.problem) == ((f"{PUBLIC}:50000", f"{LAN}:8490"), "")
+    assert reach(own_host=PUBLIC).addresses == (f"{PUBLIC}:8490",)
 
 
 def test_a_host_behind_a_closed_router_says_what_to_do() -> None:
     found = reach(router_failure="no router offers UPnP")
-    assert (found.addresses, found.summary) == ((f"{LAN}:8470",), "the local network only")
-    assert f"no router offers UPnP. Either forward TCP port 8470 to {LAN}" in found.problem
+    assert (found.addresses, found.summary) == ((f"{LAN}:8490",), "the local network only")
+    assert f"no router offers UPnP. Either forward TCP port 8490 to {LAN}" in found.problem
 
 
 def test_a_given_address_is_doubted_until_somebody_has_reached_it() -> None:
     name = "hydra.example.org"
     assert "cannot be resolved" in reach(name).problem
-    assert "forward TCP port 8470" in reach(name, resolved=(PUBLIC,)).problem
-    assert "is your public address" in reach(name, resolved=(PUBLIC,), mapped=Endpoint("11.9.9.9", 8470)).problem
+    assert "forward TCP port 8490" in reach(name, resolved=(PUBLIC,)).problem
+    assert "is your public address" in reach(name, resolved=(PUBLIC,), mapped=Endpoint("11.9.9.9", 8490)).problem
     assert not reach(name, resolved=(PUBLIC,), was_reached=True).problem
     assert not reach(name, resolved=(PUBLIC,), answers=True).problem
     assert "does not answer at 10.0.0.9" in reach("10.0.0.9", resolved=("10.0.0.9",)).problem

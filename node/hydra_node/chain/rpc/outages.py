@@ -16,6 +16,11 @@ QUIET_SECONDS = 2.0
 REPORT_SECONDS = 30.0
 BRIEF_PATIENCE = 5.0
 """An operation whose retry timeout is this many seconds or fewer reports only its error, and no outage."""
+CHECK_THE_NODE = "check that the node is running and the URL is correct"
+WAIT_FOR_THE_HOST = (
+    "check your connection, or try again when the host is back: no deadline passes while it is down. "
+    "If it has moved, run: hydra-node join NEW_LINK"
+)
 
 T = TypeVar("T")
 log = logging.getLogger(__name__)
@@ -28,9 +33,10 @@ class Outages:
         patience: Seconds for which an operation is retried. A change also applies to those that are under way.
     """
 
-    def __init__(self, name: str, patience: float) -> None:
+    def __init__(self, name: str, patience: float, remedy: str = CHECK_THE_NODE) -> None:
         self.patience = patience
         self._name = name
+        self._remedy = remedy
         self._reported_at = -math.inf
         self._jitter = random.Random()
 
@@ -56,7 +62,7 @@ class Outages:
             if waited >= self.patience:
                 raise RpcUnavailableError(
                     f"the chain at {self._name} did not respond within {self.patience:g} s ({failure})",
-                    remedy="check that the node is running and the URL is correct",
+                    remedy=self._remedy,
                 )
             # The first attempt has a short timeout, which a node that is merely busy can miss.
             if is_retry and waited >= QUIET_SECONDS and self.patience > BRIEF_PATIENCE:

@@ -41,7 +41,7 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.chain.rpc import hosted
 from hydra_node.chain.rpc.channel import HostEndpoint
 from hydra_node.chain.rpc.errors import REVERTED, NoResponseError, RpcError, RpcUnavailableError, WrongChainError
-from hydra_node.chain.rpc.outages import Outages
+from hydra_node.chain.rpc.outages import CHECK_THE_NODE, WAIT_FOR_THE_HOST, Outages
 from hydra_node.chain.rpc.schema import RESULTS, STATE_READS, parse_result, to_int
 from hydra_node.chain.rpc.transport import HttpEndpoint, RpcEndpoint
 
@@ -318,7 +318,7 @@ class FailoverProvider(JSONBaseProvider):
         access = hosted.access_in(url)
         self._http: list[RpcEndpoint] = [HostEndpoint(access)] if access else [HttpEndpoint(each) for each in urls]
         self.name = ", ".join(endpoint.name for endpoint in self._http)
-        self.outages = Outages(self.name, retry_timeout)
+        self.outages = Outages(self.name, retry_timeout, WAIT_FOR_THE_HOST if access else CHECK_THE_NODE)
         self.freshness = Freshness()
         self.chain_id = chain_id
         self.is_public = False

@@ -42,7 +42,8 @@ def start(
     _show_status(output, found)
     usable = [each for each in found.invitations if each.uses_left]
     if usable:
-        _show_invitation(output, usable[-1])
+        # The group's link, and not one that was made later for a single person.
+        _show_invitation(output, max(usable, key=lambda each: each.uses_left))
     else:
         output.note("no invitation is open; for a new link, run: hydra-node host invite")
 
