@@ -42,7 +42,7 @@ FUNCTIONS = {
         "revoke_invitation settle_bond submission submission_fee terms"
     ),
     "TrainingRegistry": (
-        "accuse admits announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join "
+        "accuse announce_peer bind_peer bond_of certify check_terms is_bond_releasable is_releasable join "
         "leave max_trainer_stake min_trainer_stake open_training peer_of release release_bond restart seat "
         "stop_waiting terms trainer"
     ),

@@ -32,7 +32,7 @@ class LimitsForm:
     async def _save(self, request: web.Request) -> web.StreamResponse:
         try:
             changes = msgspec.json.decode(await request.read(), type=dict[str, str])
-        except msgspec.DecodeError:
+        except (msgspec.DecodeError, RecursionError):
             raise web.HTTPBadRequest(text="Expected a JSON object with a text for each limit.") from None
         # Anything else would be refused too, but a key such as "self" must not become an argument's name.
         if not changes.keys() <= options_of(Limits).keys():

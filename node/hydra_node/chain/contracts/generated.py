@@ -274,9 +274,6 @@ class TrainingRegistry(Contract):
     def accuse(self, job_id: int, role: Role, cid: str, *, key: str | None = None) -> Receipt:
         return self.send("accuse", job_id, role, cid, key=key)
 
-    def admits(self, job_id: int, wallet: str) -> bool:
-        return self.view("admits", job_id, wallet)
-
     def announce_peer(self, host: bytes, port: int, *, key: str | None = None) -> Receipt:
         return self.send("announcePeer", host, port, key=key)
 
