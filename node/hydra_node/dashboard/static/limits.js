@@ -73,8 +73,8 @@ async function open() {
   );
 }
 
-at("limits").addEventListener("toggle", ({ target }) => {
-  if (!target.open) show("limits-form");
+at("limits").addEventListener("toggle", () => {
+  if (!at("limits").hasAttribute("open")) show("limits-form");
   else
     open().catch((error) => show("limits-form", h("p", { class: "bad" }, `Cannot read the limits: ${error.message}`)));
 });
