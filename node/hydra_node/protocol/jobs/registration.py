@@ -5,8 +5,9 @@ gives it a seat, which allocates its stake. Peers admit it while it has the seat
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cache, partial
 
 from hydra_node.chain.abi.reverts import RevertedError
 from hydra_node.chain.bindings import events
@@ -50,19 +51,26 @@ def verify_binding(peer_key: bytes, signature: bytes, chain_id: int, registry: s
 def bound_peers(client: ChainClient, wallets: Iterable[str]) -> dict[str, PeerId]:
     """Return the peer of each of the wallets whose latest binding is valid."""
     scope = (client.deployment.chain_id, client.training.address)
-    peers = {wallet: client.history.fold(_BOUND_PEER, *scope, wallet=wallet) for wallet in wallets}
+    peers = {wallet: client.history.fold(_BOUND_PEER, *scope, wallet=wallet)() for wallet in wallets}
     return {wallet: peer for wallet, peer in peers.items() if peer}
 
 
-def _rebind(_: PeerId | None, bindings: Sequence[events.PeerBound], chain_id: int, registry: str) -> PeerId | None:
+_LazyPeer = Callable[[], PeerId | None]
+
+
+def _rebind(_: _LazyPeer, bindings: Sequence[events.PeerBound], chain_id: int, registry: str) -> _LazyPeer:
     # A binding replaces the earlier ones even if it is invalid, as it does in the contract. A search for a valid one
     # would let a wallet make every node verify any number of signatures.
-    last = bindings[-1]
-    is_valid = verify_binding(last.peer_key, last.signature, chain_id, registry, last.wallet)
-    return peer_id_of(last.peer_key) if is_valid else None
+    # It is verified only when asked for, since a flood of bindings is folded in many parts.
+    return cache(partial(_verified_peer, bindings[-1], chain_id, registry))
 
 
-_BOUND_PEER = Fold((events.PeerBound,), None, _rebind)
+def _verified_peer(binding: events.PeerBound, chain_id: int, registry: str) -> PeerId | None:
+    is_valid = verify_binding(binding.peer_key, binding.signature, chain_id, registry, binding.wallet)
+    return peer_id_of(binding.peer_key) if is_valid else None
+
+
+_BOUND_PEER: Fold[_LazyPeer] = Fold((events.PeerBound,), lambda: None, _rebind)
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +215,7 @@ def _enroll(
 
     # Signatures come last, so that only a join that still stands costs a verification.
     for wallet, joined in joins.items():
-        peer = history.fold(_BOUND_PEER, chain_id, registry, before=joined, wallet=wallet)
+        peer = history.fold(_BOUND_PEER, chain_id, registry, before=joined, wallet=wallet)()
         if peer:
             state.peers[wallet] = peer
 
