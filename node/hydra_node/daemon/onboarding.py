@@ -226,8 +226,8 @@ def _shortage(session: Session, stake: int) -> AwaitingFunds | None:
     missing = max(0, stake - _holdings(session))
     needs_gas = not client.rpc.balance_of(address)
     if needs_gas and session.host_key is not None:  # every member has more than it can spend
-        remedy = f"run: hydra-node volunteer start LINK --wallet {session.wallet_name}"
-        raise HydraError(f"the wallet {session.wallet_name!r} has not joined this network", remedy=remedy)
+        remedy = f"press Ctrl-C, and run: hydra-node volunteer start LINK --wallet {session.wallet_name}"
+        return AwaitingFunds(f"the host has not welcomed this wallet; {remedy}", address, missing, needs_gas)
     lacking = []
     if missing:
         lacking.append(f"{client.currency.format(missing, 'up')} to stake")

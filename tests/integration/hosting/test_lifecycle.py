@@ -20,6 +20,7 @@ from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.chain.rpc.hosted import access_in
 from hydra_node.daemon import LOG_FILE, background
 from hydra_node.devnet.chains import free_port
+from hydra_node.events import AwaitingFunds, Event
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from tests.support.commands import PASSWORD, run_in
@@ -95,6 +96,11 @@ def test_a_backup_moves_the_network_to_another_machine(host: Hosted, tmp_path: P
         assert Client(Config(home=tmp_path / "new"), password=PASSWORD).join(invitation.link).address == ann.address
 
 
+def stop_waiting(event: Event) -> None:
+    if isinstance(event, AwaitingFunds):
+        raise HydraError(event.message)
+
+
 def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
     ann = host.member(tmp_path / "ann", "ann")
     home = ann.config.home
@@ -112,8 +118,9 @@ def test_a_member_goes_on_after_a_move(host: Hosted, tmp_path: Path) -> None:
             assert supervisor.poll(lambda: log.read_text().count("waiting for a training job") >= 2, 120)
 
             ann.session.wallets.new("second", PASSWORD)
-            refused = run_in(home, "volunteer", "start", "--wallet", "second", "--yes")
-            assert refused.returncode == 2 and "--wallet second" in refused.stderr, refused.stderr
+            second = Client(Config.load(home=home, wallet="second"), password=PASSWORD, on_event=stop_waiting)
+            with pytest.raises(HydraError, match="volunteer start LINK --wallet second"):
+                second.volunteer.start()
     finally:
         ann.volunteer.stop()
 
