@@ -17,7 +17,7 @@ MISSING_GROUP = "(missing)"
 """The name of the group of rows that have no value in a column."""
 
 LabelKind = Literal["category", "categories", "tags", "number"]
-Kind = Literal["text", "words", "messages", "image", "array", "tokens", LabelKind]
+Kind = Literal["text", "words", "messages", "image", "audio", "array", "tokens", LabelKind]
 Role = Literal["input", "label", "prompt", "completion", "system", "tools", "unused"]
 """How training uses a column. `system` and `tools` are a conversation's system prompt and JSON list of tool schemas."""
 
@@ -26,7 +26,8 @@ Row = dict[str, Any]
 
 text: `str`; messages: `list[Message]`; image: the encoded file as `bytes`; number: `float`;
 category: an index into `names`; array: a read-only ndarray; tokens: a read-only 1-D int32 ndarray of any length;
-words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word.
+words: `list[str]`; categories: a sorted list of indices into `names`; tags: a list with such an index for each word;
+audio: a clip, which is a read-only 1-D int16 ndarray of up to 30 seconds at 16 kHz (see `audio`).
 """
 
 

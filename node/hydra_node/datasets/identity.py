@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from hydra_node.datasets import images
+from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import Column, Row
 
 _KEY_BYTES = 12
@@ -23,6 +23,8 @@ def _canonical(column: Column, value: Any) -> object:
     if value is None or column.date:
         return value
     match column.kind:
+        case "audio":
+            value = audio.to_bytes(value)
         case "category":
             return column.names[value]
         case "categories" | "tags":

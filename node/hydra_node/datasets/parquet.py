@@ -1,7 +1,7 @@
 """The shard format: a small Parquet file with one row group and one plain-encoded, compressed page per column.
 
-Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays and tokens little-endian bytes, and
-other lists JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
+Numbers are float64 (NaN if missing), categories int32 (-1 if missing), arrays, tokens and clips little-endian bytes,
+and other lists JSON. Without nesting or dictionaries, the page headers bound the decoded size of an untrusted shard.
 """
 
 import io
@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
+from hydra_node.datasets import audio
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, ChatMessage, Column, Row
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 
@@ -22,6 +23,7 @@ MAX_SHARD_BYTES = 2 * MAX_ROW_BYTES
 MAX_SHARD_ROWS = 4096
 _TYPES = {"number": pa.float64(), "category": pa.int32(), "text": pa.string(), "messages": pa.string()}
 _SCALARS = {"number": "d", "category": "i"}
+_ELEMENTS = {"tokens": "<i4", "audio": "<i2"}
 _OBJECT_BYTES = 64
 # The Thrift PageHeader of a plain v1 data page: uncompressed size, compressed size and value count. pyarrow allocates
 # what this header claims, whatever the footer says, and has no option to limit it.
@@ -38,8 +40,8 @@ def to_cell(column: Column, value: Any) -> Any:
             return value.encode()
         case "messages" | "words" | "categories" | "tags":
             return msgspec.json.encode(value)
-        case "tokens":
-            return np.asarray(value, "<i4").tobytes()
+        case "tokens" | "audio":
+            return np.asarray(value, _ELEMENTS[column.kind]).tobytes()
         case "array" if np.shape(value) == column.shape:
             return np.asarray(value, column.dtype).tobytes()
     if column.kind == "array" or (column.kind == "category" and not 0 <= value < len(column.names)):
@@ -137,11 +139,17 @@ def _from_cell(column: Column, cell: Any) -> Any:
         if not -1 <= cell < len(column.names):
             raise ValueError(f"column {column.name!r} has no category {cell}")
         return None if cell < 0 else cell
+    if column.kind in ("array", "tokens", "audio"):
+        return _to_array(column, cell)
+    return cell.decode() if column.kind == "text" else _from_json(column, cell)
+
+
+def _to_array(column: Column, cell: bytes) -> Any:
     if column.kind == "array":
         return np.frombuffer(cell, column.dtype).reshape(column.shape)
     if column.kind == "tokens":
         return np.frombuffer(cell, "<i4")
-    return cell.decode() if column.kind == "text" else _from_json(column, cell)
+    return audio.from_bytes(cell)
 
 
 def _from_json(column: Column, cell: bytes) -> list[Any]:

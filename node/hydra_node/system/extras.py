@@ -23,7 +23,17 @@ class Extra(StrEnum):
 
 _MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
-    Extra.SPONSOR: (*_MODELS, "datasets", "onnx", "peft", "scipy", "sentencepiece", "sklearn", "threadpoolctl"),
+    Extra.SPONSOR: (
+        *_MODELS,
+        "datasets",
+        "jiwer",
+        "onnx",
+        "peft",
+        "scipy",
+        "sentencepiece",
+        "sklearn",
+        "threadpoolctl",
+    ),
     Extra.VALIDATOR: (*_MODELS, "sklearn"),
     Extra.GPU: ("pyopencl",),
 }

@@ -1,0 +1,164 @@
+"""Clips of sound, and their conversion from and to files.
+
+A clip is a read-only 1-D int16 array: one channel at `SAMPLE_RATE`. A file is decoded once, by whoever publishes it,
+and only the samples travel. So everybody works on the same numbers, although decoders round differently, and nobody
+who receives a clip runs FFmpeg on a stranger's bytes.
+"""
+
+import io
+import wave
+from collections.abc import Iterable, Iterator
+from typing import TYPE_CHECKING
+
+import numpy as np
+from numpy.typing import NDArray
+
+from hydra_node.datasets.errors import InvalidDataError
+
+if TYPE_CHECKING:
+    from av import AudioFrame
+    from av.container import InputContainer
+
+SAMPLE_RATE = 16_000
+"""Samples per second."""
+MAX_SECONDS = 30
+MAX_SAMPLES = MAX_SECONDS * SAMPLE_RATE
+FULL_SCALE = 32_768
+"""Dividing a clip by this gives a waveform between -1 and 1."""
+SUFFIXES = (".wav", ".flac", ".mp3", ".ogg", ".oga", ".opus", ".webm", ".weba", ".m4a", ".mp4", ".aac")
+VOICE_WARNING = (
+    "a voice identifies its speaker, even without a name, and can be imitated from recordings; "
+    "publish only speakers who agree to that"
+)
+
+Clip = NDArray[np.int16]
+
+_FORMATS = "WAV, FLAC, MP3, Ogg, WebM or MP4 audio"
+_RATES = range(4_000, 192_001)
+_MAX_CHANNELS = 8
+_MAX_PACKETS = 50_000  # the longest clip has 12,000 of Opus's shortest packets
+_CODECS = ("pcm_u8", "pcm_s16le", "pcm_s24le", "pcm_s32le", "pcm_f32le", "pcm_f64le", "pcm_alaw", "pcm_mulaw",
+           "flac", "alac", "mp3float", "opus", "vorbis", "aac")  # fmt: skip
+# FFmpeg goes by a file's content, not its name. Without these lists, a "clip.wav" could be a playlist that names
+# private files or URLs, whose sound would then be published, or could reach any of hundreds of rarely used decoders.
+_RESTRICTIONS = {
+    "format_whitelist": "wav,flac,mp3,ogg,webm,mp4,aac",
+    "codec_whitelist": ",".join(_CODECS),
+    "protocol_whitelist": "none",
+    "max_streams": "8",
+}
+
+
+def decode(data: bytes) -> Clip:
+    """Decode an audio file to a clip, averaging its channels and resampling it. Tags are left behind.
+
+    Raises:
+        InvalidDataError: The file is corrupt or empty, has an unsupported format, or is longer than `MAX_SECONDS`.
+    """
+    import av
+
+    try:
+        container = av.open(io.BytesIO(data), "r", container_options=_RESTRICTIONS, metadata_errors="ignore")
+    except (av.FFmpegError, ValueError, OverflowError) as error:
+        raise InvalidDataError("not a supported audio file", expected=_FORMATS) from error
+    try:
+        with container:
+            return _to_clip(_read_frames(container))
+    except (av.FFmpegError, ValueError, OverflowError) as error:
+        raise InvalidDataError(f"unreadable audio ({error})") from error
+
+
+def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
+    """Convert one channel of values between -1 and 1, sampled `rate` times per second, to a clip.
+
+    Raises:
+        InvalidDataError: The waveform is empty, not finite, or longer than `MAX_SECONDS`, or the rate is unsupported.
+    """
+    import av
+
+    _check_rate(rate)
+    if waveform.ndim != 1 or not waveform.size:
+        raise InvalidDataError(f"the waveform has the shape {list(waveform.shape)}", expected="one channel of samples")
+    _check_duration(len(waveform) / rate)
+    frame = av.AudioFrame.from_ndarray(waveform.astype(np.float32)[None], format="flt", layout="mono")
+    frame.sample_rate = rate
+    return _to_clip([frame])
+
+
+def from_bytes(data: bytes) -> Clip:
+    """Return the clip that `to_bytes` stored. This runs no decoder. Raises ValueError if the length is invalid."""
+    if not 0 < len(data) <= 2 * MAX_SAMPLES or len(data) % 2:
+        raise ValueError(f"a clip must have 1 to {MAX_SAMPLES:,} samples of two bytes, but has {len(data):,} bytes")
+    return np.frombuffer(data, "<i2")
+
+
+def to_bytes(clip: Clip) -> bytes:
+    """Return a clip's samples in little-endian order."""
+    return clip.astype("<i2", casting="safe").tobytes()
+
+
+def to_waveform(clip: Clip) -> NDArray[np.float32]:
+    """Return a clip's samples as values between -1 and 1."""
+    return clip.astype(np.float32) / np.float32(FULL_SCALE)
+
+
+def encode(clip: Clip) -> bytes:
+    """Encode a clip losslessly as a WAV file, which every browser plays."""
+    file = io.BytesIO()
+    with wave.open(file, "wb") as writer:
+        writer.setnchannels(1)
+        writer.setsampwidth(2)
+        writer.setframerate(SAMPLE_RATE)
+        writer.writeframes(to_bytes(clip))
+    return file.getvalue()
+
+
+def _read_frames(container: "InputContainer") -> Iterator["AudioFrame"]:
+    """Yield the decoded frames of a file's only audio track, and stop as soon as it exceeds a limit."""
+    if len(container.streams.audio) != 1:
+        raise InvalidDataError(f"the file has {len(container.streams.audio)} audio tracks", expected="one")
+    [track] = container.streams.audio
+    codec = track.codec_context.name if track.codec_context else "unknown"
+    if codec not in _CODECS:
+        raise InvalidDataError(f"unsupported audio codec ({codec})", remedy="convert the file to FLAC")
+
+    # The header's duration is not used: browsers write none, and a small file can hold hours of silence.
+    samples = 0
+    for count, packet in enumerate(container.demux(track)):
+        if count > _MAX_PACKETS:
+            raise InvalidDataError(f"the audio has more than {_MAX_PACKETS:,} packets")
+        for frame in track.decode(packet):
+            _check_rate(frame.sample_rate)
+            if frame.layout.nb_channels > _MAX_CHANNELS:
+                raise InvalidDataError(f"the audio has more than {_MAX_CHANNELS} channels")
+            samples += frame.samples
+            _check_duration(samples / frame.sample_rate)
+            yield frame
+
+
+def _to_clip(frames: Iterable["AudioFrame"]) -> Clip:
+    import av
+
+    resampler = av.AudioResampler(format="dbl", rate=SAMPLE_RATE)
+    resampled = [part for frame in frames for part in resampler.resample(frame)]
+    resampled += resampler.resample(None)  # what the filter still holds
+    if not resampled:
+        raise InvalidDataError("the audio has no samples")
+    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in resampled])
+    if not np.isfinite(channels).all():
+        raise InvalidDataError("the audio has samples that are not finite")
+    waveform = channels[:MAX_SAMPLES].mean(axis=1)  # resampling may round the length up
+    # Floating-point files, lossy codecs and resampling can exceed full scale. Clipping would distort the sound.
+    waveform /= max(1.0, np.abs(waveform).max())
+    samples = np.minimum(np.rint(waveform * FULL_SCALE), FULL_SCALE - 1)
+    return from_bytes(samples.astype("<i2").tobytes())
+
+
+def _check_rate(rate: int) -> None:
+    if rate not in _RATES:
+        raise InvalidDataError(f"unsupported sample rate of {rate:,} Hz", expected=f"{_RATES[0]:,} to {_RATES[-1]:,}")
+
+
+def _check_duration(seconds: float) -> None:
+    if seconds > MAX_SECONDS:
+        raise InvalidDataError(f"the audio is longer than {MAX_SECONDS} seconds", remedy="cut it into shorter clips")

@@ -1,0 +1,25 @@
+"""Small audio files."""
+
+import io
+
+import av
+import numpy as np
+
+
+def tone(hertz=440, seconds=0.5, rate=16_000):
+    """Return a sine wave at half of full scale, as int16 samples."""
+    times = np.arange(round(seconds * rate)) / rate
+    return np.rint(16_384 * np.sin(2 * np.pi * hertz * times)).astype(np.int16)
+
+
+def recording(samples, container="wav", codec="pcm_s16le", *, rate=16_000, channels=1, options=None):
+    """Return a file that has the int16 `samples` on each of its channels."""
+    file = io.BytesIO()
+    layout = f"{channels}c"
+    with av.open(file, "w", format=container, options=options) as output:
+        track = output.add_stream(codec, rate=rate, layout=layout)
+        frame = av.AudioFrame.from_ndarray(np.repeat(samples, channels)[None], format="s16", layout=layout)
+        frame.sample_rate = rate
+        frame.pts = 0
+        output.mux([*track.encode(frame), *track.encode(None)])
+    return file.getvalue()

@@ -1,0 +1,107 @@
+"""Decoding of audio files, honest and hostile."""
+
+import random
+from contextlib import suppress
+
+import numpy as np
+import pytest
+
+from hydra_node.datasets import audio, parquet
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
+from tests.support.recordings import recording, tone
+
+FORMATS = {
+    "telephone": ("wav", "pcm_mulaw", 8_000, 1, {}),
+    "studio": ("wav", "pcm_s24le", 96_000, 8, {}),
+    "float": ("wav", "pcm_f32le", 44_100, 2, {}),
+    "flac": ("flac", "flac", 22_050, 2, {}),
+    "common voice": ("mp3", "libmp3lame", 32_000, 1, {}),
+    "chrome": ("webm", "libopus", 48_000, 1, {"live": "1"}),
+    "firefox": ("ogg", "libopus", 48_000, 2, {}),
+    "safari": ("mp4", "aac", 44_100, 1, {"movflags": "frag_keyframe+empty_moov"}),
+    "voice memo": ("ipod", "aac", 48_000, 1, {}),
+    "android": ("adts", "aac", 44_100, 1, {}),
+}
+
+
+def file_of(name):
+    container, codec, rate, channels, options = FORMATS[name]
+    return recording(tone(rate=rate), container, codec, rate=rate, channels=channels, options=options)
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_every_format_keeps_its_duration_pitch_and_loudness(name):
+    clip = audio.decode(file_of(name))
+
+    assert clip.dtype == np.int16
+    assert not clip.flags.writeable
+    assert len(clip) / audio.SAMPLE_RATE == pytest.approx(0.5, abs=0.05)
+    assert np.abs(np.fft.rfft(clip, audio.SAMPLE_RATE)).argmax() == 440
+    assert clip[2000:6000].std() == pytest.approx(tone().std(), rel=0.1)
+
+
+def test_the_longest_clip_survives_a_wav_file_and_a_shard_unchanged():
+    clip = np.random.default_rng(0).integers(-32768, 32768, audio.MAX_SAMPLES, np.int16)
+    column = Column("audio", "audio")
+    shard = parquet.encode([column], [[parquet.to_cell(column, clip)]])
+
+    assert np.array_equal(audio.decode(audio.encode(clip)), clip)
+    assert np.array_equal(parquet.ParquetShard([column], shard, 1).row(0)["audio"], clip)
+
+
+@pytest.mark.parametrize("size", [0, 3, 2 * audio.MAX_SAMPLES + 2])
+def test_a_shard_with_an_invalid_clip_is_refused(size):
+    columns = [Column("audio", "audio")]
+    with pytest.raises(MalformedManifestError, match="a clip must have"):
+        parquet.ParquetShard(columns, parquet.encode(columns, [[bytes(size)]]), 1).row(0)
+
+
+def test_a_waveform_beyond_full_scale_is_not_distorted():
+    clip = audio.from_waveform(tone().astype(float), 16_000)
+    assert np.abs(clip / 2 - tone()).max() <= 1
+
+
+@pytest.mark.parametrize(
+    ("make", "reason"),
+    [
+        (lambda: b"", "not a supported"),
+        (lambda: audio.encode(tone(seconds=0)), "no samples"),
+        (lambda: recording(np.zeros(audio.MAX_SAMPLES + 1, np.int16), "flac", "flac"), "longer than 30 seconds"),
+        (lambda: recording(tone()[:20], rate=1), "sample rate"),
+        (lambda: recording(tone(), channels=16), "channels"),
+        (lambda: recording(tone(), "wav", "adpcm_ms"), "codec"),
+        (lambda: recording(tone(), "caf"), "not a supported"),
+        (lambda: recording(tone(), "wav", "pcm_f32le")[:-4] + np.float32("nan").tobytes(), "not finite"),
+    ],
+)
+def test_files_beyond_the_limits_are_refused(make, reason):
+    with pytest.raises(InvalidDataError, match=reason):
+        audio.decode(make())
+
+
+@pytest.mark.parametrize(
+    "playlist",
+    [
+        b"ffconcat version 1.0\nfile private.wav\n",
+        b"#EXTM3U\n#EXT-X-TARGETDURATION:1\n#EXTINF:1,\nprivate.wav\n#EXT-X-ENDLIST\n",
+    ],
+)
+def test_a_playlist_cannot_read_other_files(playlist, tmp_path, monkeypatch):
+    (tmp_path / "private.wav").write_bytes(audio.encode(tone()))
+    monkeypatch.chdir(tmp_path)
+    with pytest.raises(InvalidDataError, match="not a supported"):
+        audio.decode(playlist)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", FORMATS)
+def test_a_damaged_file_gives_a_clip_or_a_clear_error(name):
+    original = file_of(name)[:20_000]
+    rng = random.Random(0)
+    for _ in range(100):
+        damaged = bytearray(original)
+        for _ in range(3):
+            damaged[rng.randrange(rng.choice([60, 800, len(damaged)]))] = rng.randrange(256)
+        with suppress(InvalidDataError):
+            assert 0 < len(audio.decode(bytes(damaged))) <= audio.MAX_SAMPLES
