@@ -114,7 +114,7 @@ async def test_the_sandbox_of_a_campaign(
         title="data",
         item_schema=schema,
         reference=job.add(pack(schema, items[:60])),
-        licenses=("CC0-1.0",),
+        license="CC0-1.0",
         consent="I agree.",
         max_items=count,
         models=models,

@@ -117,7 +117,7 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
             title=TITLE,
             item_schema=SCHEMA,
             reference=str(reference),
-            licenses=("CC0-1.0", "CC-BY-4.0"),
+            license="CC0-1.0",
             consent="I made these digits myself and give them away.",
             max_items=TERMS.max_items,
         )

@@ -75,8 +75,6 @@ def entry_of(payload: Cid, submission: int, accepted: tuple[int, ...]) -> Manife
         payload=payload,
         contributor="0x" + str(submission) * 40,
         submission=submission,
-        license_hash=bytes(32),
-        consent_hash=bytes(32),
         accepted=accepted,
         scores=(9,) * len(accepted),
     )

@@ -18,5 +18,5 @@ def read_items(
         return to_items(table, schema)
 
 
-def prepare(policy: CampaignPolicy, path: Path, license_name: str) -> PreparedSubmission:
-    return prepare_items(policy, read_items(path, policy.item_schema), license_name, path.name)
+def prepare(policy: CampaignPolicy, path: Path) -> PreparedSubmission:
+    return prepare_items(policy, read_items(path, policy.item_schema), path.name)

@@ -27,20 +27,18 @@ class Campaign(Escrowed[Dataset]):
         data: str | Path | InMemoryData,
         *,
         columns: ReadOptions | None = None,
-        license_name: str = "CC0-1.0",
         invitation: str = "",
         wait: bool = False,
     ) -> Submission:
-        """Submit data from this client's wallet, which accepts the campaign's consent statement and pays a bond.
+        """Submit data from this client's wallet, which accepts the license and the consent statement, and pays a bond.
 
         This returns once the chain holds a commitment to the data. A background node reveals it when the commit phase
         ends, serves it and claims the reward, so the computer must stay on: otherwise the bond is lost. Submitting the
-        same data under the same license again resumes its submission.
+        same data again resumes its submission.
 
         Args:
             data: A file, folder, DataFrame or `datasets.Dataset` with items like the campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
-            license_name: One of the licenses that the campaign accepts.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
             wait: Whether to do all of that in this process, and return only once the data is scored.
 
@@ -51,9 +49,7 @@ class Campaign(Escrowed[Dataset]):
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
-        number = workflow.submit(
-            self._session, self.number, source, reading, license_name, invitation=invitation, wait=wait
-        )
+        number = workflow.submit(self._session, self.number, source, reading, invitation=invitation, wait=wait)
         return Submission(self._session, number)
 
     def invite(

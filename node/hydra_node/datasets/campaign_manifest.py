@@ -22,7 +22,6 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 
 MAX_GROUP_NAME = 300
 _FORMAT = "hydra-dataset-1"
-_Hash = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 KeyLookup = Callable[[Cid], Keys | None]
 """A callback that returns the keys of a sealed payload, such as `KeyRing.get_keys`."""
@@ -46,8 +45,6 @@ class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     payload: Cid
     contributor: Annotated[str, Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
     submission: Annotated[int, Meta(ge=0, le=2**63 - 1)]
-    license_hash: _Hash
-    consent_hash: _Hash
     accepted: tuple[Annotated[int, Meta(ge=0, lt=items.MAX_ITEMS)], ...]
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
 
@@ -64,12 +61,14 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
     The classes have the first numbers, and `wanted` names the groups that follow.
+    Every contributor accepted the `license` and the `consent` statement.
     In the dataset, the rows of the `reference` follow the accepted items.
     """
 
     schema: Schema
     columns: tuple[Column, ...] = ()
     license: str
+    consent: str = ""
     rule: str
     entries: tuple[ManifestEntry, ...]
     reference: Reference | None = None

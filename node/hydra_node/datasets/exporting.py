@@ -109,11 +109,11 @@ def describe(data: DatasetReader) -> str:
         return card
     manifest = data.manifest
     card += f"\n## Provenance\n\nAccepted under the rule {markdown_cell(manifest.rule)}. Rows are in this order.\n\n"
-    card += _header("Submission", "Contributor", "Rows", "SHA-256 of the license", "Payload")
+    card += _header("Submission", "Contributor", "Rows", "Payload")
     for entry in manifest.entries:
-        card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.license_hash.hex(), entry.payload)
+        card += _row(entry.submission, entry.contributor, len(entry.accepted), entry.payload)
     if manifest.reference:
-        card += _row("the reference", "the sponsor", manifest.reference.count, "", manifest.reference.payload)
+        card += _row("the reference", "the sponsor", manifest.reference.count, manifest.reference.payload)
 
     classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
     names = dict(enumerate([*classes, *manifest.wanted]))

@@ -73,7 +73,7 @@ async def contribute(scene: Scene) -> int:
     world = scene.world
     secrets = SecretStore(world.folder / "secrets")
     submitter = Submitter(scene.host, world.client("visitor"), secrets, scene.campaign, quiet)
-    prepared = prepare(await submitter.policy(), world.folder / "honest.npz", "CC0-1.0")
+    prepared = prepare(await submitter.policy(), world.folder / "honest.npz")
     async with world.time_warp(contributors=1):
         return (await submitter.outcome(await submitter.contribute(prepared, wait=False))).amount_wei
 

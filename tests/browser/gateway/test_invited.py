@@ -62,7 +62,7 @@ async def sponsoring(world: World) -> AsyncIterator[Host]:
                 instructions=INSTRUCTIONS,
                 item_schema=schema,
                 reference=str(await sponsor.add(pack(schema, found))),
-                licenses=("CC0-1.0",),
+                license="CC0-1.0",
                 consent=CONSENT,
                 max_items=100,
                 price_wei=95 * HYDRA // 10,

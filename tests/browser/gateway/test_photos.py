@@ -86,7 +86,7 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
                 found = to_items(table, schema)
             reference = str(await sponsor.add(pack(schema, found)))
             wants = parse_wants(WANTS[schema.modality], schema)
-            terms = {"licenses": ("CC0-1.0", "CC-BY-4.0"), "consent": CONSENT, "max_items": 100, "sealed": not index}
+            terms = {"license": "CC0-1.0", "consent": CONSENT, "max_items": 100, "sealed": not index}
             terms |= {"wants": wants, "reference_counts": count_reference(schema, wants, found)}
             policy = CampaignPolicy.from_fields(
                 title=title, item_schema=schema, reference=reference, price_wei=10**20, **terms

@@ -42,7 +42,7 @@ class Scene:
 
     def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> UnsignedUpload:
         found = [Item(bytes([data or number, index] * 32), 0) for index in range(12)]
-        return relayer.draft(self.campaign, found, "CC0-1.0", account=phone(number).address, payout=payout, subnet="a")
+        return relayer.draft(self.campaign, found, account=phone(number).address, payout=payout, subnet="a")
 
     async def opened(self, relayer: Relayer) -> None:
         await eventually(relayer.open_campaigns, "the policy")
@@ -151,7 +151,7 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
     found = [Item(bytes([1, index] * 32), 0) for index in range(12)]
-    draft = relayer.draft(scene.campaign, found, "CC0-1.0", account=attacker.address, payout="", subnet="a")
+    draft = relayer.draft(scene.campaign, found, account=attacker.address, payout="", subnet="a")
     assert attacker.sender is not None
     signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
     await asyncio.to_thread(relayer.accept, draft, signature, b"")
@@ -178,7 +178,7 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
     def submit(number: int, count: int) -> None:
         found = [Item(bytes([number, index] * 32), 0) for index in range(count)]
         sender = {"account": phone(number).address, "payout": "", "subnet": str(number)}
-        accept(relayer, relayer.draft(campaign, found, "CC0-1.0", **sender), number)
+        accept(relayer, relayer.draft(campaign, found, **sender), number)
 
     async with Relayer(scene.host, scene.client, budget, [campaign]).running() as relayer:
         await scene.opened(relayer)

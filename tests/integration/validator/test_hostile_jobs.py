@@ -123,7 +123,7 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         client, campaign = world.client("val"), await open_campaign(world, host)
         form_committee(client, campaign.id)
         hostile = ([Item(trigger * 8, 0)] * 20 for trigger in (b"decoder!", b"scorer!!"))
-        lots = [campaign.data(), *(prepare_items(campaign.policy, items, "CC0-1.0", "") for items in hostile)]
+        lots = [campaign.data(), *(prepare_items(campaign.policy, items, "") for items in hostile)]
         reveals = [lot.reveal_args(str(await campaign.sponsor.add(lot.payload))) for lot in lots]
         committed = await campaign.commit(client, reveals)
         skip_time(client, WINDOW)

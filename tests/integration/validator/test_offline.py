@@ -102,7 +102,7 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
         held, file = asyncio.Event(), Path(save(world.folder / f"{name}.npz", start, start + 60))
         async with online(world, f"{name}/node") as own:
             submitter = campaign.submitter(own, name, lambda event: held.set() if event.kind == "replicated" else None)
-            submission = await submitter.contribute(prepare(await submitter.policy(), file, "CC0-1.0"), wait=False)
+            submission = await submitter.contribute(prepare(await submitter.policy(), file), wait=False)
             tasks = asyncio.create_task(submitter.outcome(submission)), asyncio.create_task(held.wait())
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in tasks:

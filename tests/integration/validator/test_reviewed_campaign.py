@@ -98,7 +98,7 @@ async def test_the_dataset_follows_the_review(world: World, monkeypatch: pytest.
         await world.validator("validator", str(host.address)).wait_for("staked")
         await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
         submitter = Submitter(host, client, SecretStore(world.folder / "secrets"), 1, quiet)
-        prepared = prepare(await submitter.policy(), write_texts(world.folder / "submission.jsonl", 40), "CC0-1.0")
+        prepared = prepare(await submitter.policy(), write_texts(world.folder / "submission.jsonl", 40))
         await submitter.outcome(await submitter.contribute(prepared, wait=False))
         with pytest.raises(HydraError, match="only its sponsor"):
             await asyncio.to_thread(Client(config_of("contributor")).campaign(1).review)

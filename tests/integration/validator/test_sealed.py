@@ -56,7 +56,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
         policy = CampaignPolicy(
             price_wei=10**20,
-            title="digits", item_schema=SCHEMA, reference=str(reference), licenses=("CC0-1.0",),
+            title="digits", item_schema=SCHEMA, reference=str(reference), license="CC0-1.0",
             consent="I agree.", max_items=1000, sealed=True,
         )  # fmt: skip
         campaign = await sponsor.open_campaign(policy, OFFER, TERMS)
@@ -65,7 +65,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         async with Host.start(world.folder / "honest" / "node", bootstrap=bootstrap) as own:
             secrets = SecretStore(world.folder / "honest" / "secrets")
             submitter = Submitter(own, contributor, secrets, campaign, quiet)
-            submission = await submitter.contribute(prepare(policy, files["honest"], "CC0-1.0"), wait=False)
+            submission = await submitter.contribute(prepare(policy, files["honest"]), wait=False)
             assert (await submitter.outcome(submission)).accepted >= 100
         # The contributor is offline, so the keys must come from the validators.
         # Revoking after the reveal window cannot withhold data that was paid for.

@@ -71,7 +71,7 @@ async def test_a_wanted_category_reaches_the_dataset_and_its_card(world: World, 
         assert await wanted_group() == {"group": "Andes (country=Ecuador)", "extra_percent": 100, "reference": 0}
 
         submitter = Submitter(host, client, SecretStore(world.folder / "secrets"), 1, quiet)
-        outcome = await submitter.outcome(await submitter.contribute(prepare(policy, rows, "CC0-1.0"), wait=False))
+        outcome = await submitter.outcome(await submitter.contribute(prepare(policy, rows), wait=False))
         printed = await creating
         assert "whether a plausible row is true" in printed.partition("is open")[0]
         (cid,) = re.findall(r"dataset (baf\w+)", printed)

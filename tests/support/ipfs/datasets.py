@@ -105,8 +105,6 @@ def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> ManifestEntry:
         payload=payload,
         contributor="0x" + "ab" * 20,
         submission=submission,
-        license_hash=b"l" * 32,
-        consent_hash=b"c" * 32,
         accepted=accepted,
         scores=tuple(number % 256 for number in range(len(accepted))),
     )

@@ -174,8 +174,6 @@ class World:
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,
             submission=1,
-            license_hash=bytes(32),
-            consent_hash=bytes(32),
             accepted=tuple(range(count)),
             scores=(64,) * count,
         )

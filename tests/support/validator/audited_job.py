@@ -73,7 +73,7 @@ def publish_dataset(host: Host, file: Path) -> str:
         found = from_arrays(SCHEMA, arrays["X"], arrays["y"])
     payload = host.ipfs.add(items.pack(SCHEMA, found))
     entry = campaign_manifest.ManifestEntry(
-        payload=payload, contributor="0x" + "00" * 20, submission=1, license_hash=bytes(32), consent_hash=bytes(32),
+        payload=payload, contributor="0x" + "00" * 20, submission=1,
         accepted=tuple(range(len(found))), scores=(1,) * len(found),
     )  # fmt: skip
     return str(

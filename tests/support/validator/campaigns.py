@@ -38,7 +38,7 @@ class Campaign:
     files: dict[str, Path]
 
     def data(self, name: str = "honest") -> PreparedSubmission:
-        return prepare(self.policy, self.files[name], "CC0-1.0")
+        return prepare(self.policy, self.files[name])
 
     def submitter(self, host: Host, name: str, report: Any = quiet) -> Submitter:
         secrets = SecretStore(self.world.folder / name / "secrets")
@@ -78,7 +78,7 @@ async def open_campaign(world: World, host: Host, name: str = "sponsor", **chang
     reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
     policy = CampaignPolicy(
         price_wei=10**20,  # so high that any submission takes the whole reward
-        title="digits", item_schema=SCHEMA, reference=str(reference), licenses=("CC0-1.0",), consent="I agree.",
+        title="digits", item_schema=SCHEMA, reference=str(reference), license="CC0-1.0", consent="I agree.",
         max_items=TERMS.max_items,
     ).replace(**changes)  # fmt: skip
     return Campaign(world, await sponsor.open_campaign(policy, OFFER, TERMS), sponsor, policy, files)

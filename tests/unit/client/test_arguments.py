@@ -44,7 +44,7 @@ def test_a_wrong_argument_is_named(tmp_path: Path, call: Callable[[Any], object]
 
 
 def test_equivalent_types_are_accepted() -> None:
-    campaign(reward=0.5, max_items=np.int64(20), licenses="MIT", columns=ReadOptions(drop=["id"], scale=255))
+    campaign(reward=0.5, max_items=np.int64(20), languages="sw", columns=ReadOptions(drop=["id"], scale=255))
 
 
 @pytest.mark.parametrize(("setup", "is_printed"), [("pass", False), ("logging.basicConfig()", True)])

@@ -83,7 +83,6 @@ def test_malformed_manifests_are_rejected(memory, manifest, change):
         {"payload": "text"},
         {"contributor": "0x12"},
         {"submission": -1},
-        {"license_hash": b"short"},
         {"accepted": (2, 0)},
         {"accepted": (0, 0)},
         {"accepted": (-1, 0)},

@@ -32,9 +32,9 @@ from hydra_node.web import server as web_server
 
 SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
 POLICY = CampaignPolicy.from_fields(
-    title="t", item_schema=SCHEMA, reference="", licenses=("CC0-1.0",), consent="c", max_items=12, price_wei=1
+    title="t", item_schema=SCHEMA, reference="", license="CC0-1.0", consent="c", max_items=12, price_wei=1
 )
-UPLOAD, FULL = f"/data/submissions?campaign=1&license=CC0-1.0&account=0x{'1' * 40}", bytes(12 * (4 + 24 * 24))
+UPLOAD, FULL = f"/data/submissions?campaign=1&account=0x{'1' * 40}", bytes(12 * (4 + 24 * 24))
 
 
 async def subnet(request: web.Request) -> web.Response:

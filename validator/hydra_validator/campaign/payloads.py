@@ -113,7 +113,7 @@ class Payloads:
         self._keys = keys
         self._job_id = job_id
         self._policy = policy
-        self._licenses = {hashlib.sha256(text.encode()).digest() for text in policy.licenses}
+        self._licenses = {hashlib.sha256(policy.license.encode()).digest()}
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._blocks: dict[Reveal, list[Cid]] = {}

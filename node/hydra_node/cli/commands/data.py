@@ -8,7 +8,7 @@ import typer
 
 from hydra_node.chain.wallet.keystore import read_secret
 from hydra_node.cli.console.flags import FlagsOf
-from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS, LicenseOption
+from hydra_node.cli.console.options import COLUMN_MAPPING, FORMATS
 from hydra_node.cli.console.output import Output
 from hydra_node.client.campaigns import Campaign
 from hydra_node.client.client import Client
@@ -24,7 +24,6 @@ def submit(
     file: Annotated[Path, typer.Option(help=f"Data to submit: {FORMATS}.")],
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=(*COLUMN_MAPPING, "personal_data"))],
-    license_name: LicenseOption = "CC0-1.0",
     invitation: Annotated[Path | None, typer.Option(help="File with your invitation link, which is secret.")] = None,
     wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
     client: Client,
@@ -35,11 +34,11 @@ def submit(
     Commits to the data, reveals it in the reveal phase, serves it until it is scored, and claims the reward. If
     interrupted, rerun the same command to resume. The bond is forfeited if the data is not revealed and served.
 
-    Example: hydra-node data submit --campaign 1 --file my-digits.npz --license CC0-1.0
+    Example: hydra-node data submit --campaign 1 --file my-digits.npz
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
-    submission = chosen.submit(file, columns=columns, license_name=license_name, invitation=link, wait=wait)
+    submission = chosen.submit(file, columns=columns, invitation=link, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 

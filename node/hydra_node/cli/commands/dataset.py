@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from hydra_node.cli.console.options import FORMATS, LicenseOption
+from hydra_node.cli.console.options import FORMATS
 from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 
@@ -16,7 +16,7 @@ def create(
     source: Annotated[str, typer.Argument(help=f"Input: {FORMATS}; a CID; or campaign:N.")],
     *,
     columns: ReadOptions,
-    license_name: LicenseOption = "none",
+    license_name: Annotated[str, typer.Option("--license", help="License of the data, such as CC0-1.0.")] = "none",
     client: Client,
 ) -> None:
     """Create a dataset from local data, without a campaign.

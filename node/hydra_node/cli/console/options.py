@@ -13,7 +13,6 @@ NumberArgument = Annotated[int, typer.Argument(min=1, help="ID of the job or cam
 FORMATS = "CSV, Excel, JSONL, Parquet, text, .npz, a folder or archive of these or of images, or a hub dataset"
 
 NameOption = Annotated[str, typer.Option(help="What the host of the link calls you. Default: your user name.")]
-LicenseOption = Annotated[str, typer.Option("--license", help="License of the data, such as CC0-1.0.")]
 
 COLUMN_MAPPING = ("label", "text", "image", "split", "sheet", "encoding")
 """The fields of `ReadOptions` that still apply if a campaign or a trained model has already settled the schema."""

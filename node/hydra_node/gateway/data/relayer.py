@@ -268,7 +268,6 @@ class Relayer:
         self,
         campaign: int,
         found: Sequence[items.Item],
-        license_name: str,
         *,
         account: str,
         payout: str,
@@ -287,7 +286,7 @@ class Relayer:
                 f"pay in {self.client.currency.symbol} cannot be forwarded to a payout address",
                 remedy="connect a wallet, or clear the payout address to be paid to this browser's key",
             )
-        prepared = prepare_items(policy, found, license_name, "the submission")
+        prepared = prepare_items(policy, found, "the submission")
         keys = sealing.Keys.new() if policy.sealed else None
         payload = prepared.encrypt(keys) if keys else prepared.payload
         revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))

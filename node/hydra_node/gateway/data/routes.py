@@ -45,7 +45,6 @@ Signature = Annotated[str, msgspec.Meta(pattern=r"\A0x([0-9a-fA-F]{130})?\Z")]
 
 class UploadQuery(msgspec.Struct):
     campaign: int
-    license: Annotated[str, msgspec.Meta(max_length=200)]
     account: str
     payout: str = ""
     redemption: Signature = "0x"
@@ -111,7 +110,7 @@ class DataApi:
             "title": policy.title,
             "instructions": policy.instructions,
             "languages": policy.languages,
-            "licenses": policy.licenses,
+            "license": policy.license,
             "consent": policy.consent,
             "sealed": policy.sealed,
             "number": number,
@@ -180,7 +179,7 @@ class DataApi:
                     redemption = bytes.fromhex(query.redemption[2:])
                     sender = {"account": account, "payout": payout, "subnet": subnet}
                     draft = await asyncio.to_thread(
-                        self._relayer.draft, query.campaign, found, query.license, redemption=redemption, **sender
+                        self._relayer.draft, query.campaign, found, redemption=redemption, **sender
                     )
             finally:
                 self._buffered -= Counter({subnet: len(body)})

@@ -176,11 +176,11 @@ function options(names, chosen = 0) {
   return names.map((name, value) => h("option", { value, selected: value === chosen }, name));
 }
 
-function showControls({ number, kind, labels, licenses, consent }) {
+function showControls({ number, kind, labels, license, consent }) {
   at("by-command").hidden = kind !== "row";
   at("command").textContent = `hydra-node data submit --campaign ${number} --file rows.csv`;
   at("label").replaceChildren(...options(labels));
-  at("license").replaceChildren(...options(licenses));
+  at("license").textContent = license;
   at("label-field").hidden = !labels.length;
   at("add-photos").hidden = kind !== "photo";
   at("add-texts").hidden = kind !== "text";

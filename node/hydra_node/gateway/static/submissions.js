@@ -76,7 +76,7 @@ async function upload(form, query, items) {
  * @param {Form} form
  */
 export async function submit(form) {
-  const { number, title, labels, licenses, groups } = form.campaign;
+  const { number, title, labels, groups } = form.campaign;
   const shown = form.admission;
   const sent = [...form.items];
   const draft = form.draftKey();
@@ -84,9 +84,8 @@ export async function submit(form) {
   at("data-form").inert = true;
   at("data-status").textContent = "Uploading …";
   try {
-    const license = licenses[field("license").value];
     const redemption = await signer.signRedemption(number, linkKey(number));
-    const query = { campaign: number, license, account: signer.address, payout: signer.payout, redemption };
+    const query = { campaign: number, account: signer.address, payout: signer.payout, redemption };
     const { id, ...values } = await upload(form, query, sent);
     requireAsShown(shown, values);
     at("data-status").textContent = "Signing …";

@@ -61,7 +61,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     instructions: Annotated[str, Meta(max_length=2000)] = ""  # for contributors; validators do not read them
     item_schema: ItemSchema
     reference: str  # CID of the sponsor's clean reference set, packed like a submission
-    licenses: Annotated[tuple[str, ...], Meta(min_length=1, max_length=64)]  # accepted data licenses
+    license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]
     # What an ordinary item earns, as long as the reward lasts.

@@ -109,15 +109,8 @@ class Opening:
         client.submissions.reveal(submission, *revealed, self.salt, key=f"reveal-{submission}-{self.commitment.hex()}")
 
 
-def prepare_items(
-    policy: CampaignPolicy, found: Sequence[items.Item], license_name: str, name: str
-) -> PreparedSubmission:
+def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str) -> PreparedSubmission:
     """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
-    if license_name not in policy.licenses:
-        raise HydraError(
-            f"the campaign does not accept the license {license_name!r}",
-            expected=f"one of {', '.join(policy.licenses)}",
-        )
     schema = items.Schema.of(policy.item_schema)
     if len(found) > policy.max_items:
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
@@ -132,7 +125,7 @@ def prepare_items(
         payload=items.pack(schema, found),
         items_root=merkle.root(hashes),
         item_count=len(found),
-        license_hash=hashlib.sha256(license_name.encode()).digest(),
+        license_hash=hashlib.sha256(policy.license.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
         sealed=policy.sealed,
     )

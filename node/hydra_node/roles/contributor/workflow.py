@@ -47,7 +47,6 @@ def submit(
     campaign: int,
     data: Path | Frame,
     columns: ReadOptions,
-    license_name: str,
     *,
     invitation: str,
     wait: bool,
@@ -61,7 +60,7 @@ def submit(
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             policy = await submitter.policy()
             found = await asyncio.to_thread(to_items, table, policy.item_schema)
-            prepared = await asyncio.to_thread(prepare_items, policy, found, license_name, table.name)
+            prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
             await asyncio.to_thread(warn_of_languages, session.note, table.name, found, policy.languages)
             return policy, prepared, await submitter.is_committed(prepared)
 
@@ -89,7 +88,7 @@ def submit(
         for line in _prospects(client, campaign, policy, admission):
             session.note(line)
         invited = admission.invitation is not None
-        session.confirm(_question(client, campaign, policy, prepared.item_count, license_name, invited=invited))
+        session.confirm(_question(client, campaign, policy, prepared.item_count, invited=invited))
     try:
         return session.run(contribute)
     except BaseException:
@@ -135,9 +134,7 @@ def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admis
         yield f"the pay is expected within {format_wait(pay_at - now)}, by {format_timestamp(pay_at)}"
 
 
-def _question(
-    client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, license_name: str, *, invited: bool
-) -> str:
+def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items: int, *, invited: bool) -> str:
     """Return what a contributor must agree to. Raises HydraError if the wallet cannot pay, or could only lose."""
     bond = client.submissions.terms(campaign).bond
     fee = submission_fee(client, campaign, items, invited=invited)
@@ -150,7 +147,7 @@ def _question(
     most = client.currency.format(max_submission_fee(client, campaign, items, invited=invited), "up")
     sealed = ", sealed for the validators and (paid items only) the sponsor," if policy.sealed else ""
     return (
-        f"Submit {pluralize(items, 'item')}{sealed} under {license_name} to '{policy.title}', "
+        f"Submit {pluralize(items, 'item')}{sealed} under {policy.license} to '{policy.title}', "
         f"bond {client.currency.format(bond, 'up')}, fee {client.currency.format(fee, 'up')} "
         f"(up to {most} if others commit first)? You agree: {policy.consent}"
     )
@@ -197,7 +194,12 @@ def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
     scores = download_scores(ipfs, result.evidence_cid)
     entry = manifest_entry(scores.of(number), revealed)
     schema, columns = Schema.of(policy.item_schema), policy.item_schema.typed_columns()
-    license_name = " OR ".join(policy.licenses)
-    return save(
-        ipfs, Manifest(schema=schema, columns=columns, license=license_name, rule=scores.rule, entries=(entry,))
+    manifest = Manifest(
+        schema=schema,
+        columns=columns,
+        license=policy.license,
+        consent=policy.consent,
+        rule=scores.rule,
+        entries=(entry,),
     )
+    return save(ipfs, manifest)

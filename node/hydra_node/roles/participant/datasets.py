@@ -156,8 +156,6 @@ def manifest_entry(submission: ScoredSubmission, event: Revealed) -> ManifestEnt
         submission=submission.id,
         contributor=event.contributor,
         payload=Cid.parse(event.cid),
-        license_hash=event.license_hash,
-        consent_hash=event.consent_hash,
         accepted=submission.accepted,
         scores=tuple(submission.buckets[index] for index in submission.accepted),
     )

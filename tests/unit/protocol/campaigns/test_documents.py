@@ -24,7 +24,7 @@ POLICY = CampaignPolicy(
     title="digits",
     item_schema=ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10),
     reference="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
-    licenses=("CC0-1.0", "MIT"),
+    license="CC0-1.0",
     consent="it is mine",
     max_items=25,
 )
@@ -46,7 +46,7 @@ def test_policy_hash_mismatch_is_rejected() -> None:
     ("change", "named"),
     [
         ({"max_items": 0}, "max_items"),
-        ({"licenses": []}, "licenses"),
+        ({"license": ""}, "license"),
         ({"price_wei": 0}, "price_wei"),
         ({"wants": [{"conditions": [{"subject": "class", "comparison": "=", "value": "10"}]}]}, "class=10"),
         ({"wants": [{"conditions": []}]}, "wants.0.conditions"),
@@ -78,27 +78,24 @@ def save(path: Path, count: int = 20, side: int = 2, label: int = 1) -> Path:
     return path
 
 
-def test_a_submission_commits_to_its_items_license_and_consent(tmp_path: Path) -> None:
-    prepared = prepare(POLICY, save(tmp_path / "d.npz"), "MIT")
+def test_a_submission_commits_to_its_items(tmp_path: Path) -> None:
+    prepared = prepare(POLICY, save(tmp_path / "d.npz"))
     payload = items.unpack(prepared.payload)
     assert prepared.item_count == len(payload.items) == 20
     assert prepared.items_root == merkle.root([items.item_hash(item) for item in payload.items])
-    assert prepared.license_hash != prepare(POLICY, tmp_path / "d.npz", "CC0-1.0").license_hash
 
 
 def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
-    with pytest.raises(HydraError, match="does not accept the license"):
-        prepare(POLICY, save(tmp_path / "d.npz"), "proprietary")
     with pytest.raises(HydraError, match="26 items"):
-        prepare(POLICY, save(tmp_path / "many.npz", count=26), "MIT")
+        prepare(POLICY, save(tmp_path / "many.npz", count=26))
     with pytest.raises(HydraError, match="too few to earn a reward"):
-        prepare(POLICY, save(tmp_path / "few.npz", count=11), "MIT")
+        prepare(POLICY, save(tmp_path / "few.npz", count=11))
     with pytest.raises(InvalidDataError):
-        prepare(POLICY, save(tmp_path / "large.npz", side=3), "MIT")
+        prepare(POLICY, save(tmp_path / "large.npz", side=3))
     with pytest.raises(InvalidDataError):
-        prepare(POLICY, save(tmp_path / "label.npz", label=10), "MIT")
+        prepare(POLICY, save(tmp_path / "label.npz", label=10))
     with pytest.raises(InvalidDataError):
-        prepare(POLICY, tmp_path / "absent.npz", "MIT")
+        prepare(POLICY, tmp_path / "absent.npz")
 
 
 ENTRY = {"id": 3, "contributor": "0x" + "ab" * 20, "fault": "", "buckets": b"\x00\x40\x01", "amount": "12"}

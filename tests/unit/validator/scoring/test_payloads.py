@@ -42,7 +42,7 @@ POLICY = CampaignPolicy(
     title="digits",
     item_schema=SCHEMA,
     reference="bafy",
-    licenses=("CC0-1.0",),
+    license="CC0-1.0",
     consent="I agree.",
     max_items=500,
 )

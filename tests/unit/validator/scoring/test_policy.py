@@ -15,7 +15,7 @@ from tests.support.validator.digits_campaign import SCHEMA, cast
 
 CAMPAIGN = cast(1)
 POLICY = CampaignPolicy(
-    title="digits", item_schema=SCHEMA, reference="bafy", licenses=("CC0-1.0",), consent="I agree.", max_items=500,
+    title="digits", item_schema=SCHEMA, reference="bafy", license="CC0-1.0", consent="I agree.", max_items=500,
     price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], SCHEMA),
 )  # fmt: skip
 HONEST = CAMPAIGN.submissions[:2]

@@ -64,7 +64,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             ),
             reference="",
             price_wei=1,  # decided below, with the other terms that need the chain
-            licenses=request.licenses,
+            license=request.license_name,
             consent=request.consent,
             max_items=request.max_items or items.MAX_ITEMS,
             sealed=request.sealed,

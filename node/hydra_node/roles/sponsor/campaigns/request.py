@@ -55,8 +55,8 @@ class CampaignRequest(ScoringOptions):
     """Size limit of a text. Default: room for twice the reference's longest, in any script."""
     image_size: Annotated[int | None, Meta(ge=1)] = None
     """Side of an image, in pixels. Default: as in the reference, up to 128."""
-    licenses: Annotated[Sequence[str], Flag("--license", common=True)] = ("CC0-1.0",)
-    """Licenses under which contributors may submit."""
+    license_name: Annotated[str, Flag("--license", common=True)] = "CC0-1.0"
+    """The one license of the reference and of all submissions."""
     consent: str = "I have the right to share this data, and everyone who appears in it has consented."
     """Statement that contributors must accept."""
     sealed: Annotated[bool, COMMON] = False
