@@ -6,7 +6,7 @@ They go into the directory HYDRA_TEST_DATA, or else into build/data. What is alr
 publisher's license, and the tweets are offensive.
 
 Each digest below is that of the copy with which the published benchmarks ran, so it also checks the conversion. The
-photos have none. CONTRIBUTING.md says how far this script has been tested.
+photos and the spoken digits have none. CONTRIBUTING.md says how far this script has been tested.
 """
 
 import argparse
@@ -14,6 +14,7 @@ import csv
 import gzip
 import hashlib
 import io
+import itertools
 import json
 import sys
 import tarfile
@@ -42,6 +43,9 @@ PHOTO_CLASSES = ("Apple", "Juice", "Melon", "Milk", "Pear", "Pepper", "Tomato", 
 PHOTO_COUNT = 1800
 PHOTO_PIXELS = (128, 128)
 JPEG_QUALITY = 85
+DIGITS = ("zero", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
+SPEAKERS = ("george", "jackson", "lucas", "nicolas", "theo", "yweweler")
+TAKES = 20
 
 
 def to_csv(rows: Iterable[Sequence[str]]) -> bytes:
@@ -79,10 +83,30 @@ def photos(repository: bytes) -> bytes:
         for name, path in choose_photos(source.namelist()):
             with source.open(path) as file:
                 square = small_square(file.read(MAX_FILE_BYTES))
-            entry = tarfile.TarInfo(name)
-            entry.size = len(square)
-            target.addfile(entry, io.BytesIO(square))
+            add_file(target, name, square)
     return packed.getvalue()
+
+
+def spoken_digits(repository: bytes) -> bytes:
+    """Return a tar archive of the Free Spoken Digit Dataset's first takes, in the audiofolder layout."""
+    packed = io.BytesIO()
+    rows = [("file_name", "text", "speaker")]
+    with zipfile.ZipFile(io.BytesIO(repository)) as source, tarfile.open(fileobj=packed, mode="w") as target:
+        paths = {PurePosixPath(path).name: path for path in source.namelist()}
+        for number, (speaker, word, take) in enumerate(itertools.product(SPEAKERS, DIGITS, range(TAKES))):
+            name = f"{number:04}.wav"
+            with source.open(paths[f"{DIGITS.index(word)}_{speaker}_{take}.wav"]) as file:
+                add_file(target, name, file.read(MAX_FILE_BYTES))
+            rows.append((name, word, f"s{SPEAKERS.index(speaker) + 1}"))
+        add_file(target, "metadata.csv", to_csv(rows))
+    return packed.getvalue()
+
+
+def add_file(archive: tarfile.TarFile, name: str, content: bytes) -> None:
+    """Append a file that has no owner and no date."""
+    entry = tarfile.TarInfo(name)
+    entry.size = len(content)
+    archive.addfile(entry, io.BytesIO(content))
 
 
 def choose_photos(paths: Iterable[str]) -> list[tuple[str, str]]:
@@ -188,6 +212,14 @@ DATASETS = (
         data.PLAYS,
         [f"{GITHUB}/karpathy/char-rnn/master/data/tinyshakespeare/input.txt"],
         "86c4e6aa9db7c042ec79f339dcb96d42b0075e16b8fc2e86bf0ca57e2dc565ed",
+    ),
+    Dataset(
+        data.SPOKEN_DIGITS,
+        ["https://github.com/Jakobovski/free-spoken-digit-dataset/archive/refs/tags/v1.0.10.zip"],
+        None,  # the benchmarks' copy may have other takes, so only the tag pins the content
+        convert=spoken_digits,
+        compress=True,
+        max_bytes=100 * MEGABYTE,
     ),
     Dataset(
         data.SUPPORT_REQUESTS,

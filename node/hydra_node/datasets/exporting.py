@@ -9,7 +9,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets import dates, features
+from hydra_node.datasets import audio, dates, features
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
@@ -20,6 +20,7 @@ _BATCH_BYTES = 4 * 1024 * 1024
 _EXPORT_TYPES = {
     "text": pa.string(),
     "image": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
+    "audio": pa.struct({"bytes": pa.binary(), "path": pa.string()}),
     "number": pa.float64(),
     "category": pa.int64(),
     "tokens": pa.list_(pa.int32()),
@@ -43,13 +44,15 @@ def export_npz(data: DatasetReader, path: Path) -> None:
 
 
 def export_parquet(data: DatasetReader, path: Path) -> None:
-    """Stream a dataset to one Parquet file, with images and class names in the Hugging Face layout."""
+    """Stream a dataset to one Parquet file, with images, audio and class names in the Hugging Face layout."""
     # Readers limit the size of the metadata, so very many names go into the rows instead.
     crowded = data.crowded_columns()
     spelled_out = {column.name: pa.array(column.names) for column in data.columns if column.name in crowded}
     columns = [Column(column.name, "text") if column.name in crowded else column for column in data.columns]
     declared = {column.name: _class_feature(column) for column in columns if column.names}
     declared |= {column.name: {"_type": "Image"} for column in data.columns if column.kind == "image"}
+    recorded = [column.name for column in data.columns if column.kind == "audio"]
+    declared |= {name: {"_type": "Audio", "sampling_rate": audio.SAMPLE_RATE} for name in recorded}
     metadata = {"huggingface": json.dumps({"info": {"features": declared}})}
     schema = pa.schema({column.name: _export_type(data, column) for column in columns}, metadata)
     with pq.ParquetWriter(path, schema) as writer:
@@ -91,6 +94,8 @@ def _export_type(data: DatasetReader, column: Column) -> Any:
 
 
 def _export_value(value: Any) -> Any:
+    if isinstance(value, np.ndarray) and value.dtype == np.int16:  # only clips have this type
+        value = audio.encode(value)
     if isinstance(value, bytes):
         return {"bytes": value}
     if isinstance(value, list):

@@ -31,6 +31,8 @@ def encoded_columns(columns: Sequence[Column], *, normalize: bool = False) -> li
 
 def feature_shape(columns: Sequence[Column], *, normalize: bool = True) -> tuple[int, ...]:
     """Return the shape of one row's features. Raises InvalidDataError if the inputs have no fixed shape."""
+    if any(column.kind == "audio" for column in with_role(columns, "input")):
+        raise InvalidDataError("recordings have no fixed size", remedy="train Whisper on them, or export to .parquet")
     shapes = [_shape(column, normalize) for column in encoded_columns(columns, normalize=normalize)]
     if not shapes or not all(shapes):
         raise InvalidDataError(

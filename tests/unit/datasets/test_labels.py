@@ -106,7 +106,7 @@ def test_the_score_of_a_corpus_with_metadata_is_no_label(read):
         ([{"tokens": [7, 8, 9], "tags": TAGS}], "not token IDs"),
         ("prompt,chosen,rejected\na,b,c\n", "preference pairs, which Hydra does not support.*sequence to sequence"),
         ("anchor,positive\na,b\n", "embeddings, which Hydra does not support"),
-        ("path,sentence\na.mp3,hello\n", "speech"),
+        ("path,sentence\na.mp3,hello\n", "there is no recording"),
         ([{"audio": {"array": [0.1]}, "text": "hello"}], "speech"),
     ],
 )

@@ -37,7 +37,7 @@ class ReadOptions(Options):
     prompt: str = ""
     """Column of prompts, or A,B to join several."""
     completion: str = ""
-    """Column of completions."""
+    """Column of completions, or of the transcripts of recordings."""
     messages: str = ""
     """Column of conversations."""
     drop: tuple[str, ...] = ()

@@ -68,7 +68,7 @@ def find(profiles: Mapping[str, ColumnProfile]) -> set[str]:
         if distinctive or (tool is _ODK and any(map(_KOBO_FIELD.fullmatch, profiles))):
             found |= distinctive | {name for name in profiles if headings.matches(tool.common, name)}
     found.update(_of_microsoft_forms(profiles))
-    return {name for name in found if profiles[name].kind != "image"}
+    return {name for name in found if profiles[name].kind not in ("image", "audio")}
 
 
 def suspect(profiles: Mapping[str, ColumnProfile]) -> list[str]:

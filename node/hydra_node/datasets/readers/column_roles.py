@@ -39,7 +39,7 @@ _PROMPTS = ("instruction", "context", "prompt", "user_prompt", "question", "prob
 _SPEAKERS = ("user", "human")  # a prompt only if there is no other, because it may also name the author
 _COMPLETIONS = (("completion", "response", "output"), ("solution",), ("answer",), ("assistant", "reply"))
 _ANNOTATIONS = ("spans", "entities", "cats", "annotations", "relations")
-_AUDIO_SUFFIXES = (".wav", ".mp3", ".flac", ".ogg", ".opus", ".m4a")
+_TRANSCRIPTS = (("transcription", "transcript"), ("sentence",), ("text",), ("normalized_text",), ("word", "phrase"))
 _OTHER_TASKS = {
     "preference pairs": ({"chosen", "rejected"}, {"chosen_response", "rejected_response"}),
     "pairs for training embeddings": ({"anchor", "positive"}, {"query", "positive"}, {"query", "pos"}),
@@ -63,6 +63,31 @@ def assign(profiles: Profiles, options: ReadOptions, declared: Collection[str], 
         InvalidDataError: The roles are ambiguous, or the data is for an unsupported task.
     """
     _reject_conflicts(options)
+    if _of_kind(profiles, "audio") and not (options.text or options.image or options.prompt or options.messages):
+        return _transcription(profiles, options)
+    return _without_audio(profiles, options, declared, omitted)
+
+
+def _transcription(profiles: Profiles, options: ReadOptions) -> Roles:
+    """Return the roles of a recording and of what is said in it."""
+    recording, *further = _of_kind(profiles, "audio")
+    if options.label or options.label_kind:
+        raise InvalidDataError(
+            "recordings can be transcribed, but not classified",
+            remedy=f"name their text with --completion instead of --label, or pass {spell_option('--drop', recording)}",
+        )
+    if further:
+        raise _unclear("the recording", [recording, *further], "--drop for all but one")
+    others = {name: profile for name, profile in profiles.items() if name != recording}
+    transcript = options.completion or _one(others, _TRANSCRIPTS, "--completion")
+    if not transcript:
+        raise _unclear("the transcript", others, "--completion, or call that column text")
+    return {recording: ("audio", "input"), **_given(others, transcript, "text", "completion")}
+
+
+def _without_audio(
+    profiles: Profiles, options: ReadOptions, declared: Collection[str], omitted: Collection[str]
+) -> Roles:
     if not (options.label or options.text or options.image or options.completion or options.messages):
         _refuse_other_tasks(profiles)
     if not (options.label or options.label_kind or options.text or options.image):
@@ -134,7 +159,12 @@ def find_label(profiles: Profiles, options: ReadOptions) -> str:
 
 def source_name(profiles: Profiles, options: ReadOptions, column: Column, *, alone: bool) -> str:
     """Return a table's name for `column`. If it is `alone` in its role, the table may call it anything."""
-    given = {"label": options.label, "input": options.text or options.image}.get(column.role, "") if alone else ""
+    named = {"label": options.label, "input": options.text or options.image}
+    if _of_kind(profiles, "audio") and (column.kind == "audio" or column.role == "completion"):
+        named = {"input": _of_kind(profiles, "audio")[0], "completion": options.completion or options.text}
+        if column.name in _of_kind(profiles, "audio"):
+            del named["input"]
+    given = named.get(column.role, "") if alone else ""
     if given or column.name in profiles:
         return given or column.name
     similar = [name for name in profiles if name.casefold() == column.name.casefold()]
@@ -301,16 +331,11 @@ def _refuse_other_tasks(profiles: Profiles) -> None:
         if any(layout <= names for layout in layouts):
             raise _unsupported(task)
     for name, profile in profiles.items():
-        refuse_recordings(profile.names)
-        if name.lower() == "audio" and profile.first.keys() & {"image", "nested", "array"}:
-            raise _unsupported("speech or other audio")
-
-
-def refuse_recordings(file_names: Collection[str]) -> None:
-    """Raise InvalidDataError if the files are recordings, each of which may come with a transcript."""
-    recordings = [name for name in file_names if name.lower().endswith(_AUDIO_SUFFIXES)]
-    if 3 * len(recordings) > len(file_names):
-        raise _unsupported("speech or other audio")
+        if name.lower() == "audio" and profile.first.keys() & {"nested", "array"}:
+            raise InvalidDataError(
+                f"column {name!r} holds no readable speech",
+                expected='paths of audio files, their bytes, or {"array": [...], "sampling_rate": 16000}',
+            )
 
 
 def _unsupported(task: str) -> InvalidDataError:

@@ -24,7 +24,7 @@ def check_guess(profiles: Profiles, roles: Roles, options: ReadOptions, omitted:
         options: The user's choices. Columns that the user has named are no guess.
         omitted: The columns that are known to be bookkeeping.
     """
-    if options.text or options.image or options.prompt or options.messages:
+    if options.text or options.image or options.prompt or options.messages or _is_speech(roles):
         return
     suspects = [name for name in bookkeeping.suspect(profiles) if name not in options.use]
     inputs = [name for name, (_, role) in roles.items() if role == "input"]
@@ -87,7 +87,13 @@ def _flag_remedy(flags: dict[str, list[str]], profiles: Profiles, roles: Roles) 
 
 
 def _has_responses(roles: Roles) -> bool:
-    return any(kind == "messages" or role == "completion" for kind, role in roles.values())
+    has_target_text = any(kind == "messages" or role == "completion" for kind, role in roles.values())
+    return has_target_text and not _is_speech(roles)
+
+
+def _is_speech(roles: Roles) -> bool:
+    """A transcript depends on its recording alone. The other columns, such as votes, describe that."""
+    return ("audio", "input") in roles.values()
 
 
 def _check_table(unused: Profiles) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Protocol, runtime_checkable
 import numpy as np
 import pyarrow as pa
 
-from hydra_node.datasets import images
+from hydra_node.datasets import audio, images
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import formats
 from hydra_node.datasets.readers.archives import reading
@@ -152,21 +152,22 @@ def _from_hugging_face(data: Any, name: str) -> Any:
     # Unlike `data.data`, a slice has the rows that remain after `select`, `filter` and `shuffle`, in their order.
     table = data.with_format("arrow")[:]
     for column, feature in data.features.items():
-        if _is_instance(feature, "datasets", "Image"):
+        if _is_instance(feature, "datasets", "Image") or _is_instance(feature, "datasets", "Audio"):
             batches = table.select([column]).to_batches(_BATCH_ROWS)
-            chunks = [_load_images(feature, batch[column], name) for batch in batches]
+            chunks = [_load_files(feature, batch[column], name) for batch in batches]
             table = table.set_column(
                 table.column_names.index(column), column, pa.chunked_array(chunks, feature.pa_type)
             )
     return table.replace_schema_metadata(data.features.arrow_schema.metadata)
 
 
-def _load_images(feature: Any, cells: Any, name: str) -> Any:
-    """Return the cells of an `Image` column with the contents of the files that they name."""
+def _load_files(feature: Any, cells: Any, name: str) -> Any:
+    """Return the cells of an `Image` or `Audio` column with the contents of the files that they name."""
+    decode = audio.decode if _is_instance(feature, "datasets", "Audio") else images.decode
     loaded = feature.embed_storage(cells)
     for cell in loaded.filter(cells.field("bytes").is_null()).drop_null().to_pylist():
         try:
-            images.decode(cell["bytes"])
+            decode(cell["bytes"])
         except InvalidDataError as error:  # a stranger's dataset can name any private file, which would be published
             raise InvalidDataError(f"{name} refers to the file {cell['path']!r}: {error.what}") from error
     return loaded

@@ -12,6 +12,7 @@ from hydra_node.datasets import dates, images
 from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations
+from hydra_node.datasets.readers.recordings import Recording
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000
@@ -28,7 +29,7 @@ Form = Literal[
     "number", "fraction", "comma", "comma or thousands", "point", "point or thousands",
     "code",  # digits that a float would change, such as 007
     "list", "empty list", "list of one", "array", "nested", "messages", "message fields",
-    "image", "color", "pages",
+    "image", "color", "pages", "audio",
 ]  # fmt: skip
 """What can be observed about a value. One value may have several forms."""
 
@@ -64,7 +65,8 @@ class ColumnProfile:
         placeholders: Spellings from `MISSING` that occur.
         sizes: Number of images by `(height, width)`.
         shape: Shape of the first array.
-        corrupt: Locations of unreadable images, with reasons.
+        corrupt: Locations of unreadable images or recordings, with reasons.
+        longest_clip: Length of the longest recording, in samples.
         longest: Length of the longest text or conversation, in UTF-8 bytes.
         most_characters: Length of the longest text or conversation, in characters.
         squares: Sum of the numbers' squared deviations from `mean`.
@@ -79,6 +81,7 @@ class ColumnProfile:
     sizes: Counter[tuple[int, int]] = field(default_factory=Counter)
     shape: tuple[int, ...] = ()
     corrupt: list[str] = field(default_factory=list)
+    longest_clip: int = 0
     longest: int = 0
     most_characters: int = 0
     total_bytes: int = 0
@@ -96,6 +99,8 @@ class ColumnProfile:
                 self._count("list of one" if length else "empty list", where)
         if type(value) is str:
             self._add_scalar(value, where)
+        elif isinstance(value, Recording):
+            self._add_recording(value, where)
         elif isinstance(value, bytes) or (isinstance(value, dict) and isinstance(value.get("bytes"), bytes)):
             self._add_image(to_image(value), where)
         elif isinstance(value, list | dict | np.ndarray):
@@ -106,7 +111,7 @@ class ColumnProfile:
     @property
     def kind(self) -> Kind:
         """The type that fits best. A few words among numbers are errors, which conversion reports."""
-        for kind in ("image", "messages", "array"):
+        for kind in ("audio", "image", "messages", "array"):
             if self.counts[kind] > self.counts["nested"]:
                 return kind
         if self.counts["number"] and self.counts["word"] <= self._stray_words() and not self.counts["code"]:
@@ -216,6 +221,13 @@ class ColumnProfile:
             self._count("color", where)
         if image.info["pages"] > 1:
             self._count("pages", where)
+
+    def _add_recording(self, recording: Recording, where: str) -> None:
+        self._count("audio", where)
+        try:
+            self.longest_clip = max(self.longest_clip, len(recording.decode()))
+        except InvalidDataError as error:
+            self.corrupt.append(": ".join(filter(None, (where, recording.name[-MAX_NAME:], error.what))))
 
     def _add_nested(self, value: Any, where: str) -> None:
         if isinstance(value, list) and value and all(type(v) is dict and v.keys() & {"role", "from"} for v in value):

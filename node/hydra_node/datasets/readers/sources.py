@@ -8,16 +8,17 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from hydra_node.datasets import images
+from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles, excel, formats
+from hydra_node.datasets.readers import ReadOptions, Report, excel, formats, recordings
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.datasets.readers.frames import Frame, read_split
@@ -90,6 +91,8 @@ _HUB_NAME = re.compile(r"\w[\w.-]*/[\w.-]+(:[\w.-]+)?")
 _PATH_COLUMNS = ("file_name", "filename", "file", "image", "image_path", "path")
 _NAME_COLUMNS = ("id", "img", "Image", "image_id", "image_name", "img_path", "filepath", "file_path", "photo")
 """Columns that hold image paths only if the source has images."""
+_AUDIO_PATH_COLUMNS = (*_PATH_COLUMNS, "audio", "audio_path", "audio_filepath")
+"""Columns in which a recording's path must exist. In any other, it may be a mere text."""
 
 
 def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: Report) -> "Source":
@@ -121,7 +124,7 @@ def open_source(name: str | Frame, options: ReadOptions, scratch: Path, report: 
 class Source:
     """The untyped records of a file or folder, which can be iterated repeatedly. Paths are relative to its root."""
 
-    _IMAGE_FOLDER = "the data's folder"
+    _MEDIA_FOLDER = "the data's folder"
 
     def __init__(self, name: str, path: Path, context: SourceContext, extractor: Extractor) -> None:
         self.name = name
@@ -131,13 +134,14 @@ class Source:
         self._is_folder = path.is_dir()
         self._root = (path if self._is_folder else path.parent).resolve()
         self._files: dict[Path, File] = {}
-        self._unlisted: set[Path] = set()  # the images beside a table to which no row has referred so far
+        self._unlisted: set[Path] = set()  # the media beside a table to which no row has referred so far
+        self._media = "images"
         self._passes: list[Generator[Any]] = []
 
     def find_files(self, split: str, options: ReadOptions) -> None:
         """Choose the files to read, and the columns that may refer to images."""
         found = list(self._walk(Path())) if self._is_folder else [Path(self._path.name)]
-        paths = self._select_split(self._select_kind(found), split)
+        paths = self._select_split(self._select_kind(found, split), split)
         self._report_files(paths)
         self._labels = {} if self._kind == "table" else _folder_labels(paths, self.context.report)
         self._files = {path: self._open(path) for path in paths}
@@ -147,7 +151,8 @@ class Source:
         names = Counter(each.name for each in self._unlisted)
         self._by_name = {each.name: self._root / each for each in self._unlisted if names[each.name] == 1}
         usual = _PATH_COLUMNS + _NAME_COLUMNS if self._unlisted else _PATH_COLUMNS
-        self._path_columns = {*usual, options.image} - {*options.drop, options.text, options.label}
+        self._plain_columns = {*options.drop, options.text, options.label}
+        self._path_columns = {*usual, options.image} - self._plain_columns
 
     def unused_option(self) -> InvalidDataError | None:
         """Return the error for an option that applies to none of the files, if there is one."""
@@ -176,12 +181,12 @@ class Source:
                 if self._kind == "image":
                     yield file.name, {"image": _read_bytes(file.path), **label}
                 elif self._kind == "table":
-                    yield from self._with_images(TABLES[format_of(path)](file), path)
+                    yield from self._with_media(TABLES[format_of(path)](file), path)
                 elif labeled_texts:
                     yield file.name, {"text": _read_bytes(file.path).decode(file.encoding), **label}
                 else:
                     yield from formats.read_text(file)
-        self._leave_out(self._unlisted, "images that no row refers to")
+        self._leave_out(self._unlisted, f"{self._media} that no row refers to")
 
     def _report_files(self, paths: list[Path]) -> None:
         if self._is_folder and self._kind == "table":
@@ -204,7 +209,7 @@ class Source:
             else:
                 yield from self._walk(folder / entry.name)
 
-    def _select_kind(self, paths: list[Path]) -> list[Path]:
+    def _select_kind(self, paths: list[Path], split: str) -> list[Path]:
         """Keep the files of the prevailing kind, or the tables that describe them."""
         groups: dict[str, list[Path]] = {"table": [], "image": [], "text": []}
         photos = {name for path in paths if format_of(path) in _IMAGES for name in (path.name, path.stem)}
@@ -214,11 +219,23 @@ class Source:
                 groups[_KINDS[format_of(path)]].append(path)
         self._kind = max(groups, key=lambda kind: len(groups[kind]))
         metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
-        if metadata and groups["image"]:
+        media = groups["image"]
+        sounds = [path for path in paths if recordings.is_file_name(path.name)]
+        # A phone may store a video beside each photo, and a few stray recordings do not make a folder one of speech.
+        is_speech = len(sounds) > len(media) and 3 * len(sounds) > len(groups["text"])
+        if is_speech and groups["table"]:
+            self._kind = "table"
+            self._media = "recordings"
+            media = sounds
+            groups["table"] = recordings.choose_tables(self._root, groups["table"], split)
+        elif is_speech and not media:
+            raise InvalidDataError(
+                f"{self.name} has recordings, but no table of the speech in them",
+                remedy="put them into a folder with a metadata.csv that has the columns file_name and text",
+            )
+        elif metadata and media:
             self._kind = "table"
             groups["table"] = metadata
-        if not groups["table"] and not groups["image"]:
-            column_roles.refuse_recordings([path.name for path in paths])
         chosen = groups[self._kind]
         if not chosen and any(format_of(path) in (".xls", ".xlsb", ".ods", ".numbers") for path in paths):
             raise InvalidDataError(
@@ -228,8 +245,9 @@ class Source:
             raise InvalidDataError(
                 f"{self.name} has no data in a supported format", expected=f"{', '.join(TABLES)}, .txt or images"
             )
-        self._unlisted = set(groups["image"] if self._kind == "table" else ())
-        self._leave_out(set(paths) - set(chosen) - self._unlisted, f"not {self._kind} data")
+        self._unlisted = set(media if self._kind == "table" else ())
+        reason = "not a chosen list of recordings" if media is sounds else f"not {self._kind} data"
+        self._leave_out(set(paths) - set(chosen) - self._unlisted, reason)
         return chosen
 
     def _select_split(self, paths: list[Path], split: str) -> list[Path]:
@@ -258,29 +276,59 @@ class Source:
                 self._extractor.charge(excel.unpacked_bytes(plain))
         return File(plain, name, self.context)
 
-    def _with_images(self, records: Records, table: Path) -> Records:
+    def _with_media(self, records: Records, table: Path) -> Records:
         for where, record in records:
             for column in self._path_columns.intersection(record):
                 record[column] = self._load_image(record[column], table, f"{where}, column {column!r}")
-            yield where, record
+            yield where, self._with_recordings(record, table, where)
+
+    def _with_recordings(self, record: dict[str, Any], table: Path, where: str) -> dict[str, Any]:
+        """Return a record in which sound, or a path to it that is relative to `table`, has become a `Recording`."""
+        if embedded := recordings.find_embedded(record):
+            return record | embedded  # any path beside it is one on its author's machine
+        for column, cell in list(record.items()):
+            if column in self._plain_columns or not recordings.is_file_name(cell):
+                continue
+            path = self._find_file(cell, table.parent, table.parent / recordings.CLIPS_FOLDER)
+            if path:
+                record[column] = recordings.Recording(partial(audio.decode, _read_bytes(path)), cell)
+                if column in _AUDIO_PATH_COLUMNS and recordings.COLUMN not in record:
+                    record[recordings.COLUMN] = record.pop(column)
+                if not path.resolve().is_relative_to(self._root):
+                    self.context.report(f"reading linked audio from outside the folder, in {path.resolve().parent}")
+            elif column in _AUDIO_PATH_COLUMNS:
+                raise InvalidDataError(
+                    f"{where}, column {column!r}: there is no recording {cell!r} in {self._MEDIA_FOLDER}",
+                    remedy="fix the path or --drop the column",
+                )
+        return record
+
+    def _find_file(self, cell: str, *folders: Path) -> Path | None:
+        """Return the file within the source that a cell names, relative to one of `folders`, and count it as listed."""
+        written = Path(cell.replace("\\", "/"))
+        if not written.anchor:
+            written = Path(*map(file_names.stored, written.parts))
+        spellings: list[Path] = []
+        for folder in folders:
+            name = os.path.normpath(self._root / folder / written)
+            spellings += map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
+        inside = (each for each in spellings if each.is_relative_to(self._root))
+        # Unlike `Path.is_file`, this does not fail on a text that is too long to be a name.
+        path = next(filter(os.path.isfile, inside), None) or self._by_name.get(file_names.stored(cell))
+        if path:
+            self._unlisted.discard(path.relative_to(self._root))
+        return path
 
     def _load_image(self, value: Any, table: Path, where: str) -> Any:
         """Replace an image path, which is relative to `table`, with the file's contents."""
         if not (isinstance(value, str) and value.lower().endswith(_IMAGES)) or "://" in value:
             return value
-        written = Path(value.replace("\\", "/"))
-        if not written.anchor:
-            written = Path(*map(file_names.stored, written.parts))
-        name = os.path.normpath(self._root / table.parent / written)
-        spellings = map(Path, (name, unicodedata.normalize("NFC", name), unicodedata.normalize("NFD", name)))
-        path = next((each for each in spellings if each.is_relative_to(self._root) and each.is_file()), None)
-        path = path or self._by_name.get(file_names.stored(value))
+        path = self._find_file(value, table.parent)
         if path is None:
             raise InvalidDataError(
-                f"{where}: there is no image {value!r} in {self._IMAGE_FOLDER}",
+                f"{where}: there is no image {value!r} in {self._MEDIA_FOLDER}",
                 remedy="fix the path or --drop the column",
             )
-        self._unlisted.discard(path.relative_to(self._root))
         data = _read_bytes(path)
         target = path.resolve()
         if not target.is_relative_to(self._root):
@@ -300,7 +348,7 @@ class Source:
 class _FrameSource(Source):
     """The records of data in memory, which counts as a table in the current directory."""
 
-    _IMAGE_FOLDER = "the current directory"
+    _MEDIA_FOLDER = "the current directory"
 
     def __init__(self, frame: Frame, context: SourceContext, extractor: Extractor) -> None:
         super().__init__(frame.name, Path(), context, extractor)
@@ -323,7 +371,7 @@ class _FrameSource(Source):
             name = f"{self.name}, split {split!r}" if split else self.name
             self.context.declare_classes(table.schema)
             with reading(name):
-                yield from self._with_images(read_split(table, name), Path())
+                yield from self._with_media(read_split(table, name), Path())
 
 
 def _shown(path: Path) -> str:

@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from hydra_node.datasets import dates, personal_data
+from hydra_node.datasets import audio, dates, personal_data
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
 from hydra_node.datasets.readers import (
@@ -179,7 +179,7 @@ class Table:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
             if keep_unused or name in self.options.keep:
-                assigned.setdefault(name, ("image" if profile.sizes else "text", "unused"))
+                assigned.setdefault(name, (_unused_kind(profile), "unused"))
             elif name not in assigned:
                 self.report(f"  {name!r}: not used for training, left out")
         columns = {name: self._column(name, kind, role) for name, (kind, role) in assigned.items()}
@@ -225,8 +225,8 @@ class Table:
 
     def further_inputs(self, columns: Mapping[str, Column]) -> list[str]:
         """Return the names of usable inputs that the result of `columns_like` leaves out."""
-        if any(column.kind == "image" for column in columns.values()):
-            return []  # the other columns describe the photos
+        if any(column.kind in ("image", "audio") for column in columns.values()):
+            return []  # the other columns describe the photos or recordings
         omitted = bookkeeping.find(self._all_profiles).difference(self.options.use)
         settled = {*columns, *omitted, *self.options.skipped_values()}
         return [
@@ -408,9 +408,12 @@ class Table:
         """Reject problems that only the entire column reveals."""
         corrupt = self.profiles[name].corrupt
         first = self.profiles[name].first
-        if corrupt and column.kind == "image":
+        if self._publishes and column.kind == "audio":
+            self.report(f"WARNING: {audio.VOICE_WARNING}")
+        if corrupt and column.kind in ("image", "audio"):
+            files = "image(s)" if column.kind == "image" else "recording(s)"
             raise InvalidDataError(
-                f"{len(corrupt):,} unreadable image(s) in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
+                f"{len(corrupt):,} unreadable {files} in column {name!r}: {'; '.join(corrupt[:_SHOWN])}",
                 remedy="remove or replace them",
             )
         if column.kind == "number":
@@ -419,7 +422,7 @@ class Table:
             self._scan_label_lists(name, column.kind)  # a campaign's columns arrive without this scan
         takes_single_values = column.kind in ("text", "category") and name not in self._label_lists
         if takes_single_values and column.role not in ("unused", "tools"):
-            for form in sorted(first.keys() & {"nested", "array", "messages", "image"}):
+            for form in sorted(first.keys() & {"nested", "array", "messages", "image", "audio"}):
                 raise _invalid(first[form], name, "got a list, object or file instead of a single value")
 
     def _check_separators(self, name: str) -> None:
@@ -454,7 +457,8 @@ class Table:
             size = profile.sizes.most_common(1)[0][0]
             shape = tuple(max(1, side * MAX_IMAGE_SIDE // max(*size, MAX_IMAGE_SIDE)) for side in size)
             return column(shape=(*shape, 3) if profile.counts["color"] else shape)
-        return column(shape=(max(1, profile.longest),) if kind == "text" else ())
+        lengths = {"text": profile.longest, "audio": profile.longest_clip}
+        return column(shape=(max(1, lengths[kind]),) if kind in lengths else ())
 
     def _number_column(self, name: str, role: Role) -> Column:
         profile = self.profiles[name]
@@ -520,10 +524,19 @@ class Table:
         if column.kind == "text" and column.role != "tools":
             empty = self.count - profile.scalars - counts["placeholder"]
             facts.append(f"up to {profile.longest:,} bytes" + (f", {empty:,} empty" if empty else ""))
+        if column.kind == "audio":
+            facts.append(f"up to {profile.longest_clip / audio.SAMPLE_RATE:.1f} s, converted to one channel at 16 kHz")
         if column.kind == "image":
             facts.append(f"{len(profile.sizes):,} size(s), resized to {list(column.shape)} for built-in models")
         facts += [f"{counts[form]:,} row(s) {note}" for form, note in _NOTES.items() if counts[form]]
         return f"  {column.name!r}: {', '.join(facts)}"
+
+
+def _unused_kind(profile: ColumnProfile) -> Kind:
+    """Return how to store a column that training does not use."""
+    if profile.counts["audio"]:
+        return "audio"
+    return "image" if profile.sizes else "text"
 
 
 def _refuse_personal_names(columns: Collection[str]) -> None:

@@ -12,9 +12,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import dates, unicode
+from hydra_node.datasets import audio, dates, unicode
 from hydra_node.datasets.columns import Column, DateOrder, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages, to_tools
+from hydra_node.datasets.readers.recordings import Recording
 
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""
@@ -70,6 +71,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
         "tags": partial(_to_indices, indices),
         "words": _to_words,
         "image": to_image,
+        "audio": _to_clip,
         "messages": partial(to_messages, is_prompt=column.role == "prompt"),
         "array": partial(_to_array, column),
     }
@@ -97,6 +99,14 @@ def to_image(value: Any) -> bytes:
     if not isinstance(data, bytes):
         raise TypeError(f"{to_text(value)[:60]!r} is not an image")
     return data
+
+
+def _to_clip(value: Any) -> audio.Clip | None:
+    if isinstance(value, Recording):
+        return value.decode()
+    if to_text(value):
+        raise TypeError(f"{to_text(value)[:60]!r} is not a recording in the data's folder")
+    return None
 
 
 def _to_number(value: Any) -> float | None:
