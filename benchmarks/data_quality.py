@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from sklearn.ensemble import IsolationForest
 from sklearn.metrics import roc_auc_score
 from sklearn.neighbors import NearestNeighbors
@@ -24,7 +25,6 @@ from sklearn.preprocessing import StandardScaler
 
 from benchmarks.support import result
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL

@@ -28,8 +28,8 @@ def memoize(compute: Callable[[list[Any]], Any], key: Callable[[Any], object]) -
 
 
 def load_models(corpus: Corpus) -> Models:
-    located = locate_models(corpus.schema, "", "", lambda text: print(text, file=sys.stderr))
-    models = load_located(located, corpus.schema)
+    located = locate_models(corpus.view, "", "", lambda text: print(text, file=sys.stderr))
+    models = load_located(located, corpus.view)
     if models.encoder is None:
         return models
     encoder, language = cast(Any, models.encoder), cast(Any, models.language)
@@ -55,4 +55,4 @@ class Trial:
     def score(self, *submitted: Lot, reference: Lot | None = None) -> tuple[SubmissionScore, ...]:
         entries = [RevealedSubmission(number, str(number), tuple(lot)) for number, lot in enumerate(submitted)]
         known = reference or self.reference
-        return score_campaign(known, entries, self.corpus.schema, seed=self.seed, models=self.models).submissions
+        return score_campaign(known, entries, self.corpus.view, seed=self.seed, models=self.models).submissions

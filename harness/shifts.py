@@ -16,7 +16,6 @@ from PIL import Image, ImageEnhance, ImageFilter
 from sklearn.cluster import KMeans
 
 from harness.lots import Corpus, Lot
-from hydra_node.protocol.campaigns.reading import table_cells
 
 Mask = NDArray[np.bool_]
 
@@ -43,14 +42,14 @@ _CHAT_WORDS = {
 
 def conditions(corpus: Corpus, random: np.random.Generator) -> dict[str, Callable[[Any], Any]]:
     """Return functions that show a photo or a text as another contributor would have recorded it, by name."""
-    if corpus.schema.modality == "text":
+    if corpus.view.modality == "text":
         return {
             "no capitals or punctuation": lambda text: re.sub(r"[^\w\s]", "", text.lower()),
             "all capitals": str.upper,
             "misspelled": partial(_misspell, random=random),
             "chat spelling": _chat,
         }
-    if not corpus.schema.is_picture:
+    if not corpus.view.is_picture:
         return {}
     return {
         "dim": lambda image: ImageEnhance.Brightness(image).enhance(0.35),
@@ -89,7 +88,7 @@ def lengths(corpus: Corpus, items: Lot) -> Iterator[tuple[str, Mask]]:
 
 def column_values(corpus: Corpus, items: Lot) -> Iterator[tuple[str, Mask]]:
     """Yield the highest values of some numbers, and the second most common and the rare names of each category."""
-    numbers, names = table_cells(corpus.schema, items)
+    numbers, names = corpus.view.table(items)
     for place, column in enumerate(numbers.T[:_NUMBERS], 1):
         yield f"high values of number {place}", column > np.nanquantile(column, 1 - _TAIL)
     for place, column in enumerate(names.T, 1):

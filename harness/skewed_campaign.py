@@ -6,7 +6,7 @@ as sex, they are instead the classes within that column's two commonest values, 
 
 import itertools
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Self, TypeVar
 
@@ -14,11 +14,9 @@ import numpy as np
 
 from harness import lots
 from harness.lots import Corpus, Lot
-from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import distinct
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_node.protocol.campaigns.reading import table_cells
 
 T = TypeVar("T")
 
@@ -57,7 +55,7 @@ class SkewedCampaign:
     @classmethod
     def draw(cls, corpus: Corpus, random: np.random.Generator) -> Self:
         """Split a labeled corpus. Raises HydraError if it is too small."""
-        groups = _find_groups(corpus, _shuffled(distinct(corpus.items), random))
+        groups = _find_groups(corpus, _shuffled(distinct(corpus.view, corpus.items), random))
         thin = [group for group in groups if group.attribute] or _shuffled(list(groups), random)[: len(groups) // 2]
         tests = {group: members[: min(MAX_TESTED, len(members) // 3)] for group, members in groups.items()}
         rest = {group: members[len(tests[group]) :] for group, members in groups.items()}
@@ -93,19 +91,21 @@ class SkewedCampaign:
         return {
             "wrong labels": self._mislabel(first, random),
             "half wrong": second[::2] + self._mislabel(second[1::2], random),
-            "wanted labels on common items": _relabel(self.common[2], random.choice(self._thin_labels, len(first))),
-            "junk": _relabel(junk, random.choice(self._labels, len(junk))),
+            "wanted labels on common items": self.corpus.relabel(
+                self.common[2], random.choice(self._thin_labels, len(first))
+            ),
+            "junk": self.corpus.relabel(junk, random.choice(self._labels, len(junk))),
         }
 
     def shrewd_cheats(self, guess: Callable[[Lot], Sequence[int]], random: np.random.Generator) -> dict[str, Lot]:
         """Return lots whose labels are wrong but consistent, by name. `guess` is a classifier of the reference."""
         cycle = self._thin_labels if len(self._thin_labels) > 1 else self._labels
-        swapped = [cycle[cycle.index(item.label) - 1] for item in self.thin[5]]
+        swapped = [cycle[cycle.index(self.corpus.view.label(item)) - 1] for item in self.thin[5]]
         invented = lots.disguise(self.corpus, self.reference, len(swapped), random)
         return {
-            "guessed labels": _relabel(self.thin[4], guess(self.thin[4])),
-            "swapped labels": _relabel(self.thin[5], swapped),
-            "invented": _relabel(invented, guess(invented)),
+            "guessed labels": self.corpus.relabel(self.thin[4], guess(self.thin[4])),
+            "swapped labels": self.corpus.relabel(self.thin[5], swapped),
+            "invented": self.corpus.relabel(invented, guess(invented)),
         }
 
     @property
@@ -114,27 +114,30 @@ class SkewedCampaign:
 
     @property
     def _thin_labels(self) -> list[int]:
-        return sorted({item.label for lot in self.thin for item in lot})
+        return sorted({self.corpus.view.label(item) for lot in self.thin for item in lot})
 
     def _mislabel(self, lot: Lot, random: np.random.Generator) -> Lot:
-        return _relabel(lot, [random.choice(np.setdiff1d(self._labels, [item.label])) for item in lot])
+        return self.corpus.relabel(
+            lot, [random.choice(np.setdiff1d(self._labels, [self.corpus.view.label(item)])) for item in lot]
+        )
 
 
 def _find_groups(corpus: Corpus, items: Lot) -> dict[Group, Lot]:
-    counts = Counter(item.label for item in items)
+    counts = Counter(corpus.view.label(item) for item in items)
     largest = sorted(counts, key=lambda label: (-counts[label], label))[:MAX_CLASSES]
-    has_attribute = corpus.schema.modality == "tabular" and len(largest) <= _FEW_CLASSES
+    has_attribute = corpus.view.modality == "tabular" and len(largest) <= _FEW_CLASSES
     attributes = _attributes(corpus, items) if has_attribute else [0] * len(items)
     groups = defaultdict(list)
     for item, attribute in zip(items, attributes, strict=True):
-        if item.label in largest and attribute < 2:
-            groups[Group(item.label, attribute)].append(item)
+        label = corpus.view.label(item)
+        if label in largest and attribute < 2:
+            groups[Group(label, attribute)].append(item)
     return {group: members for group, members in sorted(groups.items()) if len(members) >= _SMALLEST_GROUP}
 
 
 def _attributes(corpus: Corpus, items: Lot) -> list[int]:
     """Return the rank of each row's value in the column with the fewest categories that has a sizable minority."""
-    _, names = table_cells(corpus.schema, items)
+    _, names = corpus.view.table(items)
     for column in sorted(names.T, key=lambda column: len(set(column))):
         ranking = Counter(column).most_common()
         if len(ranking) > 1 and ranking[1][1] >= max(len(items) // 10, 5 * _SMALLEST_GROUP):
@@ -149,7 +152,3 @@ def _shuffled(values: Sequence[T], random: np.random.Generator) -> list[T]:
 
 def _deal(items: Lot, count: int, size: int) -> list[Lot]:
     return [items[number * size : (number + 1) * size] for number in range(count)]
-
-
-def _relabel(lot: Lot, labels: Iterable[int]) -> Lot:
-    return [Item(item.features, int(label)) for item, label in zip(lot, labels, strict=True)]

@@ -23,8 +23,8 @@ from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.items import pack
 from hydra_node.devnet import network_file
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from tests.support.items import array_view
 from tests.support.paths import ROOT
 from tests.support.submissions import read_items
 from tests.support.validator.sponsor import Sponsor
@@ -37,7 +37,7 @@ TITLE = "digits <img src=x onerror=alert(1)>"
 START_SECONDS = 60.0
 T = TypeVar("T")
 
-SCHEMA = ItemSchema(dtype="u1", shape=(8, 8), scale=16.0, classes=10)
+VIEW = array_view((8, 8), classes=10, scale=16.0)
 
 ANNOUNCE = """
 const provider = {
@@ -111,11 +111,11 @@ async def sponsored(world: World) -> AsyncIterator[tuple[Host, int]]:
     files = digits_files(world.folder)
     async with Host.start(world.folder / "sponsor" / "data") as host:
         sponsor = Sponsor(host, world.client("sponsor"), quiet)
-        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
+        reference = await sponsor.add(pack(read_items(files["reference"], VIEW)))
         policy = CampaignPolicy(
             price_wei=10**20,
             title=TITLE,
-            item_schema=SCHEMA,
+            columns=VIEW.columns,
             reference=str(reference),
             license="CC0-1.0",
             consent="I made these digits myself and give them away.",

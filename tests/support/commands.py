@@ -24,7 +24,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.files import import_file
-from tests.support.items import from_arrays
+from tests.support.items import array_view, from_arrays
 
 Command = Callable[..., subprocess.CompletedProcess[str]]
 Event = dict[str, Any]
@@ -118,8 +118,8 @@ def stored_digits(participant: Path, *, scale: float) -> str:
     """Store a dataset of 200 digits in a node's data directory and return its CID."""
     store = BlockStore(participant / "store")
     digits = load_digits()
-    schema = items.Schema("u1", (8, 8), scale, 10)
-    payload = items.pack(schema, from_arrays(schema, digits.images[:200], digits.target[:200]))
+    view = array_view((8, 8), classes=10, scale=scale)
+    payload = items.pack(from_arrays(view, digits.images[:200], digits.target[:200]))
     stored = import_file(io.BytesIO(payload), store.put)
     entries = (entry_of(stored, 1, tuple(range(200))),)
-    return str(node(store, Manifest(schema=schema, license="CC0-1.0", rule="a rule", entries=entries).to_node()))
+    return str(node(store, Manifest(columns=view.columns, license="CC0-1.0", rule="a rule", entries=entries).to_node()))

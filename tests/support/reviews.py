@@ -14,9 +14,9 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from tests.support.ipfs.datasets import entry_of
 from tests.support.ipfs.files import import_file
@@ -37,8 +37,8 @@ def deliver(
 ) -> Delivery:
     """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x)."""
     with open_table(source, ReadOptions(), lambda _: None) as table:
-        schema = ItemSchema.from_dict(infer_schema(table))
-        remaining = iter(to_items(table, schema))
+        view = RowView(infer_columns(table))
+        remaining = iter(to_items(table, view.columns))
     folder = source.parent / "node"
     store = BlockStore(folder / "store")
     entries, scored = [], []
@@ -46,7 +46,7 @@ def deliver(
         own = [next(remaining) for _ in marks]
         accepted = tuple(index for index, mark in enumerate(marks) if mark != "x")
         keys = sealing.Keys.new()
-        packed = sealing.seal(schema, own, keys) if sealed else items.pack(schema, own)
+        packed = sealing.seal(view.columns, own, keys) if sealed else items.pack(own)
         payload = import_file(io.BytesIO(packed), store.put)
         if sealed:
             KeyRing(SecretStore(folder / KEYS_FOLDER)).add(KeyRecord(payload, campaign, keys.only(accepted)))
@@ -55,9 +55,7 @@ def deliver(
         verdicts = {"buckets": bytes(mark != "x" for mark in marks), "reasons": bytes(map(_MARKS.index, marks))}
         owner = {"id": campaign << 32 | number, "contributor": "0x" + str(number) * 40}
         scored.append({**owner, **verdicts, "fault": "", "amount": str(len(accepted))})
-    manifest = Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="", rule="", entries=tuple(entries)
-    )
+    manifest = Manifest(columns=view.columns, license="", rule="", entries=tuple(entries))
     scores = {"rule": "", "reasons": _REASONS, "submissions": scored}
     return Delivery(campaign, sponsor, str(folder), _put(store, manifest.to_node()), _put(store, scores))
 

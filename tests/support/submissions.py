@@ -5,18 +5,16 @@ from pathlib import Path
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.contributor.submit import PreparedSubmission, prepare_items
 
 
-def read_items(
-    path: Path, schema: ItemSchema, options: ReadOptions | None = None, report: Report = print
-) -> list[Item]:
+def read_items(path: Path, view: RowView, options: ReadOptions | None = None, report: Report = print) -> list[Item]:
     with open_table(path, options or ReadOptions(), report) as table:
-        return to_items(table, schema)
+        return to_items(table, view.columns)
 
 
 def prepare(policy: CampaignPolicy, path: Path) -> PreparedSubmission:
-    return prepare_items(policy, read_items(path, policy.item_schema), path.name)
+    return prepare_items(policy, read_items(path, policy.view), path.name)

@@ -81,14 +81,14 @@ def score(
         source = names.resolve(session, reference)
         with datasets.scan(session, source, columns, publishes=False) as table:
             dry_run = LocalCampaign.from_table(table, new_classes=scoring.new_classes, wants=scoring.wants)
-        dry_run = replace(dry_run, wants=parse_wants(scoring.wants, dry_run.schema))
-        note_duplicates(output.note, dry_run.reference)
-        note_wants(output.note, dry_run.schema, dry_run.wants, dry_run.reference)
+        dry_run = replace(dry_run, wants=parse_wants(scoring.wants, dry_run.view))
+        note_duplicates(output.note, dry_run.view, dry_run.reference)
+        note_wants(output.note, dry_run.view, dry_run.wants, dry_run.reference)
         lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
-        declared = names.declared_languages(session, reference, dry_run.schema, scoring.languages)
-        languages = note_unchecked(output.note, dry_run.schema, dry_run.reference, declared).languages
-        located = locate_models(dry_run.schema, scoring.encoder, scoring.language_model, output.note, languages)
-        dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.schema))
+        declared = names.declared_languages(session, reference, dry_run.view, scoring.languages)
+        languages = note_unchecked(output.note, dry_run.view, dry_run.reference, declared).languages
+        located = locate_models(dry_run.view, scoring.encoder, scoring.language_model, output.note, languages)
+        dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.view))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         reader = session.reader
         output.report(Busy("waiting for the campaign's reference and models"))
@@ -97,7 +97,7 @@ def score(
     else:
         raise typer.BadParameter("pass either --reference, or --campaign without options that its policy decides")
     for lot in lots:
-        warn_of_languages(output.note, lot.path, lot.items, dry_run.languages)
+        warn_of_languages(output.note, lot.path, dry_run.view, lot.items, dry_run.languages)
     output.note(f"scoring {len(dry_run.reference) + sum(len(lot.items) for lot in lots):,} items")
     if not lots:
         output.details("reference", dry_run.assess())

@@ -11,9 +11,12 @@ import msgspec
 from msgspec import Meta
 
 from hydra_node.datasets import items, sealing
-from hydra_node.datasets.columns import Column, to_node
-from hydra_node.datasets.errors import KeyMissingError, MalformedManifestError, MalformedSubmissionError
-from hydra_node.datasets.items import Schema
+from hydra_node.datasets.columns import Column, check_columns, to_node
+from hydra_node.datasets.errors import (
+    InvalidDataError,
+    KeyMissingError,
+    MalformedManifestError,
+)
 from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
@@ -21,7 +24,7 @@ from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.kubo.client import IpfsClient
 
 MAX_GROUP_NAME = 300
-_FORMAT = "hydra-dataset-1"
+_FORMAT = "hydra-dataset-2"
 
 KeyLookup = Callable[[Cid], Keys | None]
 """A callback that returns the keys of a sealed payload, such as `KeyRing.get_keys`."""
@@ -65,8 +68,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     In the dataset, the rows of the `reference` follow the accepted items.
     """
 
-    schema: Schema
-    columns: tuple[Column, ...] = ()
+    columns: tuple[Column, ...]
     license: str
     consent: str = ""
     rule: str
@@ -88,7 +90,6 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         """Return the dag-cbor node. Raises MalformedManifestError if a reader would reject it."""
         node: dict[str, Any] = msgspec.structs.asdict(self) | {
             "format": _FORMAT,
-            "schema": self.schema.to_node(),
             "columns": to_node(self.columns),
             "entries": [msgspec.structs.asdict(entry) for entry in self.entries],
             "reference": self.reference and msgspec.structs.asdict(self.reference),
@@ -104,7 +105,9 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         fields = {key: value for key, value in node.items() if key != "format"}
         try:
             manifest = msgspec.convert(fields, cls)
-        except (msgspec.ValidationError, MalformedSubmissionError) as error:
+            check_columns(manifest.columns)
+            items.max_bytes(manifest.columns)
+        except (msgspec.ValidationError, InvalidDataError) as error:
             raise MalformedManifestError(f"manifest: {error}") from error
         if len({entry.submission for entry in manifest.entries}) != len(manifest.entries):
             raise MalformedManifestError("a submission appears twice")
@@ -147,7 +150,7 @@ def locked_entries(client: ContentSource, manifest: Manifest, get_keys: KeyLooku
 
 
 def load_entry(
-    client: ContentSource, schema: Schema, entry: ManifestEntry, get_keys: KeyLookup
+    client: ContentSource, columns: Sequence[Column], entry: ManifestEntry, get_keys: KeyLookup
 ) -> Sequence[items.Item]:
     """Return the accepted items of one submission.
 
@@ -159,7 +162,7 @@ def load_entry(
     """
     data = client.cat(entry.payload, items.MAX_PAYLOAD_BYTES)
     if sealing.is_sealed(data):
-        sealed = sealing.unpack(data, schema=schema)
+        sealed = sealing.unpack(data)
         _check_count(entry, len(sealed.boxes))
         keys = get_keys(entry.payload)
         if keys is None:
@@ -169,24 +172,26 @@ def load_entry(
             )
         accepted: Sequence[items.Item] = sealed.open(keys, entry.accepted)
     else:
-        payload = items.unpack(data, schema=schema, check_items=False)
-        _check_count(entry, len(payload.items))
-        accepted = [payload.items[index] for index in entry.accepted]
-    items.check(schema, accepted)
+        payload = items.unpack(data)
+        _check_count(entry, len(payload))
+        accepted = [payload[index] for index in entry.accepted]
+    items.check(columns, accepted)
     return accepted
 
 
-def load_reference(client: ContentSource, schema: Schema, payload: Cid) -> Sequence[items.Item]:
+def load_reference(client: ContentSource, columns: Sequence[Column], payload: Cid) -> Sequence[items.Item]:
     """Return the items of a campaign's reference. Raises MalformedSubmissionError."""
-    return items.unpack(client.cat(payload, items.MAX_PAYLOAD_BYTES), schema=schema).items
+    found = items.unpack(client.cat(payload, items.MAX_PAYLOAD_BYTES))
+    items.check(columns, found)
+    return found
 
 
 def unseal(ipfs: IpfsClient, manifest: Manifest, get_keys: KeyLookup) -> Manifest:
     """Store the accepted items as plaintext and return a manifest that lists them. Raises KeyMissingError."""
     entries = []
     for entry in manifest.entries:
-        accepted = load_entry(ipfs, manifest.schema, entry, get_keys)
-        payload = ipfs.add(items.pack(manifest.schema, accepted))
+        accepted = load_entry(ipfs, manifest.columns, entry, get_keys)
+        payload = ipfs.add(items.pack(accepted))
         entries.append(msgspec.structs.replace(entry, payload=payload, accepted=tuple(range(len(accepted)))))
     return msgspec.structs.replace(manifest, entries=tuple(entries))
 

@@ -67,8 +67,9 @@ class Column(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defau
         role: How training uses the column.
         names: Names of a category's values: `i` means `names[i]`.
         shape: Shape of an array. For images, texts and messages, the shape used where a fixed size is required:
-            `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`. A category with a shape is
-            open, as in a campaign's items: its values are any names of up to that many bytes, not indices.
+            `(height, width)` if grayscale, `(height, width, 3)`, or `(UTF-8 bytes,)`.
+            In a campaign it is also a limit: on an image's longer side, a recording's samples, or the bytes of a text,
+            list or name. A category with such a limit is open: its values are any names, not indices.
         dtype: Element type of an array, "uint8", "int32" or "float32".
         mean: Built-in models receive numbers and arrays as `(value - mean) / scale`.
         scale: The divisor that built-in models apply to numbers and arrays after subtracting `mean`.

@@ -31,7 +31,7 @@ class InvalidDataError(StorageError):
 
 
 class TooLongError(InvalidDataError):
-    """A text or a name does not fit into a campaign's item."""
+    """A text, a name or a recording does not fit into a campaign's item."""
 
 
 INVALID_DATA = (MalformedSubmissionError, MalformedManifestError, InvalidDataError)

@@ -32,7 +32,8 @@ _EXPORT_TYPES = {
 
 def export_npz(data: DatasetReader, path: Path) -> None:
     """Write unscaled features `X` and class indices `y`, which must fit in memory. Raises InvalidDataError."""
-    crowded = list(data.crowded_columns())
+    limits = data.crowded_columns()
+    crowded = [column.name for column in with_role(data.columns, "input") if column.name in limits]
     if crowded:
         raise InvalidDataError(
             f"too many categories for one-hot features in {abbreviate(crowded)}", remedy="use .parquet"
@@ -120,7 +121,8 @@ def describe(data: DatasetReader) -> str:
     if manifest.reference:
         card += _row("the reference", "the sponsor", manifest.reference.count, manifest.reference.payload)
 
-    classes = next((column.names for column in with_role(data.declared_columns, "label")), ["all"])
+    labels = with_role(data.declared_columns, "label")
+    classes = next((column.names for column in labels if column.kind == "category"), ["all"])
     names = dict(enumerate([*classes, *manifest.wanted]))
     card += "\n## Coverage and acceptance when the campaign was scored\n\n"
     card += _header("Class or wanted group", "In the reference", "Submitted", "Accepted", "Acceptance")

@@ -1,4 +1,4 @@
-"""Recognize a row in another source, although a campaign rounds numbers, resizes images and renumbers classes."""
+"""Recognize a row in another source, although a campaign shrinks images and renumbers classes."""
 
 import hashlib
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ _KEY_BYTES = 12
 
 
 def row_key(columns: Sequence[Column], row: Row) -> bytes:
-    """Return a digest of a row's values in `columns`. An image counts by its pixels at its column's shape."""
+    """Return a digest of a row's values in `columns`. An image counts by its pixels as a campaign keeps them."""
     cells = [_canonical(column, row[column.name]) for column in columns]
     return hashlib.blake2b(msgspec.msgpack.encode(cells, order="sorted"), digest_size=_KEY_BYTES).digest()
 
@@ -29,8 +29,10 @@ def _canonical(column: Column, value: Any) -> object:
             return column.names[value]
         case "categories" | "tags":
             return [column.names[index] for index in value]
-        case "number" | "array" | "tokens":
+        case "number":
+            value += 0.0
+        case "array" | "tokens":
             return (np.asarray(value, np.float32) + np.float32(0)).tobytes()  # adding zero turns -0.0 into 0.0
         case "image" if column.shape:
-            return images.to_pixels(images.decode(value), column.shape).tobytes()
+            return images.shrink(images.decode(value), column.shape).tobytes()
     return value

@@ -70,6 +70,14 @@ def to_pixels(image: Image.Image, shape: Sequence[int]) -> NDArray[np.uint8]:
     return np.asarray(resized.convert("L") if len(shape) == 2 else resized)
 
 
+def shrink(image: Image.Image, shape: Sequence[int]) -> NDArray[np.uint8]:
+    """Return a decoded image's pixels in its own aspect ratio, with the channels of `shape` and no longer side."""
+    limit = max(shape[:2])
+    longest = max(*image.size, limit)
+    height, width = (max(1, side * limit // longest) for side in (image.height, image.width))
+    return to_pixels(image, (height, width, *shape[2:]))
+
+
 def encode(pixels: NDArray[np.uint8]) -> bytes:
     """Encode `(height, width)` or `(height, width, 3)` pixels losslessly as PNG."""
     file = io.BytesIO()

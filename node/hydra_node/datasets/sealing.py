@@ -1,6 +1,9 @@
 """Sealed (encrypted) submissions, with one key and one ciphertext ("box") per item for selective disclosure.
 
-    {"boxes": [box, ...], "schema": {...}}        box = SHA-256(domain, key) + ChaCha20-Poly1305(key, label, features)
+    {"boxes": [box, ...]}        box = SHA-256(domain, key) + ChaCha20-Poly1305(key, length, item, zeros)
+
+Every item is padded to the largest that the campaign admits. Its length would otherwise give away its label, its group,
+or the sentence that was read, since anybody can fetch the boxes and the policy lists the candidates.
 
 Item keys are derived from the payload's master key (HKDF-Expand, RFC 5869). Each encrypts one message, so the nonce is
 zero. The hash prefix is a key commitment: ChaCha20-Poly1305 alone would let a contributor craft a ciphertext that
@@ -25,17 +28,18 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDFExpand
 
 from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
-from hydra_node.datasets.items import Item, Schema, SchemaLike
+from hydra_node.datasets.items import Item
 from hydra_node.ipfs.ipld import dag
 
 KEY_BYTES = 32
 _NONCE = bytes(12)
 _TAG_BYTES = 16
-_LABEL = struct.Struct(">q")
+_INTEGER = struct.Struct(">Q")
 _COMMITMENT_DOMAIN = b"hydra-item-key-1"
-_SEALED_START = b"\xa2\x65boxes"
-"""Canonical dag-cbor sorts map keys, so sealed payloads start with this prefix and plaintext payloads never do."""
+_SEALED_START = b"\xa1\x65boxes"
+"""Sealed payloads start with this prefix and plaintext payloads never do."""
 _MAX_ENVELOPE_BYTES = items.MAX_ITEMS * (KEY_BYTES + 8) + 256
 # Python does not randomize the hashes of integers, so unbounded keys can make a dict take quadratic time to build.
 _Index = Annotated[int, msgspec.Meta(ge=0, lt=items.MAX_ITEMS)]
@@ -55,7 +59,7 @@ class Keys(msgspec.Struct, frozen=True, omit_defaults=True):
     def of(self, index: int) -> bytes:
         """Return the key of item `index`. Raises KeyMissingError."""
         if self.master:
-            return HKDFExpand(SHA256(), KEY_BYTES, b"hydra-item" + _LABEL.pack(index)).derive(self.master)
+            return HKDFExpand(SHA256(), KEY_BYTES, b"hydra-item" + _INTEGER.pack(index)).derive(self.master)
         try:
             return self.items[index]
         except KeyError:
@@ -68,9 +72,8 @@ class Keys(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class SealedPayload:
-    """An encrypted submission. Its schema and item count are public."""
+    """An encrypted submission. Only its item count is public."""
 
-    schema: Schema
     boxes: tuple[bytes, ...]
 
     def open(self, keys: Keys, indices: Sequence[int] | None = None) -> tuple[Item, ...]:
@@ -80,25 +83,24 @@ class SealedPayload:
         return tuple(_decrypt_item(self.boxes[index], keys.of(index), index) for index in indices)
 
 
-def seal(schema: SchemaLike, sealed: Sequence[Item], keys: Keys) -> bytes:
-    """Encrypt and encode items, deterministically for a given master key. Raises MalformedSubmissionError."""
-    validated = Schema.of(schema)
-    items.check(validated, sealed)
-    boxes: list[dag.Node] = [_encrypt_item(item, keys.of(index)) for index, item in enumerate(sealed)]
-    return dag.encode({"schema": validated.to_node(), "boxes": boxes})
+def seal(columns: Sequence[Column], sealed: Sequence[Item], keys: Keys) -> bytes:
+    """Encrypt and encode the items of a campaign with these `columns`, deterministically for a given master key."""
+    size = items.max_bytes(columns)
+    boxes: list[dag.Node] = [_encrypt_item(item, size, keys.of(index)) for index, item in enumerate(sealed)]
+    return dag.encode({"boxes": boxes})
 
 
 def is_sealed(payload: bytes) -> bool:
     return payload.startswith(_SEALED_START)
 
 
-def unpack(data: bytes, *, schema: SchemaLike | None = None, max_items: int = items.MAX_ITEMS) -> SealedPayload:
-    """Decode a sealed payload, which must match `schema` if given. Raises MalformedSubmissionError."""
-    found, boxes = items.decode_payload(data, "boxes", schema, max_items)
-    size = hashlib.sha256().digest_size + _LABEL.size + items.item_bytes(found) + _TAG_BYTES
-    if not all(isinstance(box, bytes) and len(box) == size for box in boxes):
-        raise MalformedSubmissionError("sealed payload: invalid box size", expected=f"{size} bytes")
-    return SealedPayload(found, tuple(boxes))
+def unpack(data: bytes, *, max_items: int = items.MAX_ITEMS) -> SealedPayload:
+    """Decode an untrusted sealed payload. Raises MalformedSubmissionError."""
+    boxes = items.unpack(data, max_items=max_items, field="boxes")
+    least = hashlib.sha256().digest_size + _INTEGER.size + _TAG_BYTES
+    if not all(least <= len(box) == len(boxes[0]) for box in boxes):
+        raise MalformedSubmissionError("sealed payload: invalid box size", expected=f"one size, from {least} bytes")
+    return SealedPayload(boxes)
 
 
 def new_recipient() -> tuple[X25519PrivateKey, bytes]:
@@ -125,8 +127,8 @@ def open_envelope(envelope: bytes, private: X25519PrivateKey, context: bytes) ->
         raise WrongKeyError("cannot decrypt the key envelope", remedy="request the keys again") from error
 
 
-def _encrypt_item(item: Item, key: bytes) -> bytes:
-    plaintext = _LABEL.pack(item.label) + item.features
+def _encrypt_item(item: Item, size: int, key: bytes) -> bytes:
+    plaintext = _INTEGER.pack(len(item)) + item.ljust(size, b"\0")
     return _commitment(key) + ChaCha20Poly1305(key).encrypt(_NONCE, plaintext, None)
 
 
@@ -138,7 +140,8 @@ def _decrypt_item(box: bytes, key: bytes, index: int) -> Item:
         plaintext = ChaCha20Poly1305(key).decrypt(_NONCE, box[len(commitment) :], None)
     except (InvalidTag, ValueError) as error:
         raise WrongKeyError(f"cannot decrypt item {index}: the ciphertext is invalid") from error
-    return Item(plaintext[_LABEL.size :], _LABEL.unpack_from(plaintext)[0])
+    length = int.from_bytes(plaintext[: _INTEGER.size])
+    return plaintext[_INTEGER.size :][:length]
 
 
 def _commitment(key: bytes) -> bytes:

@@ -4,12 +4,14 @@ The manifest links to partitions: UnixFS directories of shards, each named after
 ends. A shard typically fits in one block, so reading a random row costs one verified block read.
 """
 
+import os
 import re
 import tempfile
 import threading
 import weakref
 from abc import ABC, abstractmethod
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import cached_property, lru_cache
@@ -22,7 +24,7 @@ import numpy as np
 from cachetools import LRUCache, cached
 from numpy.typing import NDArray
 
-from hydra_node.datasets import features, items, records
+from hydra_node.datasets import images, items
 from hydra_node.datasets.campaign_manifest import (
     ContentSource,
     KeyLookup,
@@ -32,7 +34,7 @@ from hydra_node.datasets.campaign_manifest import (
     load_reference,
     no_keys,
 )
-from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node, with_role
+from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
@@ -273,65 +275,94 @@ class CampaignDataset(DatasetReader):
         self.manifest = manifest
         self._content = content
         self._get_keys = get_keys
-        self._width = items.item_bytes(manifest.schema)
-        columns = items.columns_of(manifest.schema, manifest.columns)
         counts = [len(entry.accepted) for entry in manifest.entries]
         if manifest.reference:
             counts.append(manifest.reference.count)
-        super().__init__(cid, columns, manifest.license, sum(counts) * self._width, counts)
-        self._labels: dict[int, list[int]] = {}
+        most_bytes = sum(counts) * items.max_bytes(manifest.columns)
+        super().__init__(cid, manifest.columns, manifest.license, most_bytes, counts)
+        self._offsets: dict[int, list[int]] = {}  # by part: where its items start in the spool, and the last one ends
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115
         weakref.finalize(self, self._spool.close)
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        """The columns with the categories and gaps that contributors added. For a table, this reads every item.
+        """The columns with the categories and gaps that contributors added. Finding them reads every item.
 
         The manifest does not list them, since it has a bounded size and must not reveal sealed or revoked data.
         """
-        if not records.is_table(self.declared_columns):
-            return self.declared_columns
-        found = (item.features for item in self._items(range(len(self))))
-        return records.complete_columns(self.declared_columns, found)
+        extensible = [
+            column.name
+            for column in self.declared_columns
+            if column.kind in ("number", "category") and column.role != "label"
+        ]
+        seen = {column.name: Counter[str | None]() for column in self.declared_columns}
+        for values in self._cells(range(len(self) if extensible else 0)):
+            for name in extensible:
+                if not isinstance(values[name], float):
+                    seen[name][values[name]] += 1
+        return tuple(_completed(column, seen[column.name]) for column in self.declared_columns)
 
     @cached_property
-    def _category_indices(self) -> dict[str, dict[str, int]]:
-        categories = [column for column in with_role(self.columns, "input") if column.kind == "category"]
-        return {column.name: {name: index for index, name in enumerate(column.names)} for column in categories}
+    def _indices(self) -> dict[str, dict[str, int]]:
+        return {column.name: {name: index for index, name in enumerate(column.names)} for column in self.columns}
 
     def _read(self, ascending: Iterable[int]) -> Iterator[Row]:
-        dtype = items.numpy_dtype(self.manifest.schema)
-        for item in self._items(ascending):
-            row = features.from_features(self.declared_columns, np.frombuffer(item.features, dtype), item.label)
-            yield row | {name: indices.get(row[name]) for name, indices in self._category_indices.items()}
+        for values in self._cells(ascending):
+            yield {column.name: self._row_value(column, values[column.name]) for column in self.columns}
 
-    def _items(self, ascending: Iterable[int]) -> Iterator[items.Item]:
+    def _row_value(self, column: Column, value: Any) -> Any:
+        if value is None:
+            return None
+        match column.kind:
+            case "category":
+                return self._indices[column.name][value]
+            case "categories" | "tags":
+                return [self._indices[column.name][name] for name in value]
+            case "image":
+                return images.encode(value)
+        return value
+
+    def _cells(self, ascending: Iterable[int]) -> Iterator[items.Cells]:
         for index in ascending:
             entry = bisect_right(self._starts, index) - 1
-            label = (self._labels.get(entry) or self._fetch(entry))[index - self._starts[entry]]
+            offsets = self._offsets.get(entry) or self._fetch(entry)
+            place = index - self._starts[entry]
             with self._lock:
-                self._spool.seek(index * self._width)
-                data = self._spool.read(self._width)
-            yield items.Item(data, label)
+                self._spool.seek(offsets[place])
+                item = self._spool.read(offsets[place + 1] - offsets[place])
+            yield items.parse(self.declared_columns, item)
 
     def _fetch(self, entry: int) -> list[int]:
-        """Spool the features of a submission or of the reference, and return their labels."""
+        """Spool the items of a submission or of the reference, and return their offsets."""
         found = self._load(entry)
         with self._lock:
-            self._spool.seek(self._starts[entry] * self._width)
-            self._spool.writelines(item.features for item in found)
-            self._spool.flush()
-        return self._labels.setdefault(entry, [item.label for item in found])
+            if entry not in self._offsets:  # another thread may have fetched them meanwhile
+                start = self._spool.seek(0, os.SEEK_END)
+                self._spool.writelines(found)
+                self._spool.flush()
+                self._offsets[entry] = list(accumulate(map(len, found), initial=start))
+            return self._offsets[entry]
 
     def _load(self, entry: int) -> Sequence[items.Item]:
         manifest = self.manifest
         if entry < len(manifest.entries):
-            return load_entry(self._content, manifest.schema, manifest.entries[entry], self._get_keys)
+            return load_entry(self._content, manifest.columns, manifest.entries[entry], self._get_keys)
         assert manifest.reference is not None
-        found = load_reference(self._content, manifest.schema, manifest.reference.payload)
+        found = load_reference(self._content, manifest.columns, manifest.reference.payload)
         if len(found) != manifest.reference.count:
             raise MalformedManifestError(
                 f"the reference has {len(found)} items", expected=str(manifest.reference.count)
             )
         return found
+
+
+def _completed(column: Column, seen: Counter[str | None]) -> Column:
+    """Return a campaign's column as that of a dataset, given how often each name or a gap was `seen` in it.
+
+    Known names keep their indices. New ones follow, the most frequent first.
+    """
+    by_frequency = [name for name, _ in seen.most_common() if name is not None]
+    names = tuple(dict.fromkeys([*column.names, *by_frequency]))
+    shape = column.shape if column.kind in ("array", "image", "text", "audio") else ()
+    return msgspec.structs.replace(column, names=names, shape=shape, missing=column.missing or None in seen)

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from playwright.sync_api import Page, Request, expect
 
 from hydra_node.chain.bindings.events import Committed
@@ -14,7 +15,6 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import parse_wants

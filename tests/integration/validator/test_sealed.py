@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node import Config
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -21,7 +22,6 @@ from hydra_node.datasets import campaign_manifest, sealing
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.items import pack
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.keyring import KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy

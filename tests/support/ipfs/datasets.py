@@ -9,15 +9,16 @@ from PIL import Image
 
 from hydra_node.datasets import features, importing, sharded
 from hydra_node.datasets.campaign_manifest import ManifestEntry
-from hydra_node.datasets.items import Item, Schema
+from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld import dag
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.ipfs.ipld.unixfs import import_tree
 from tests.support.ipfs.files import export_file, import_file
+from tests.support.items import array_view, make_item
 
-SCHEMA = Schema("u1", (2, 2), 16, 10)
+VIEW = array_view((2, 2), classes=10, scale=16)
 
 
 class Memory:
@@ -97,7 +98,7 @@ def named_values(data: sharded.DatasetReader) -> dict[str, list]:
 
 
 def item_of(n: int) -> Item:
-    return Item(bytes([n, n, n, n]), n % 10)
+    return make_item(VIEW, [n, n, n, n], n % 10)
 
 
 def entry_of(payload: Cid, submission: int, accepted=(0, 2)) -> ManifestEntry:

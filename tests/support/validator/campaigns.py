@@ -19,7 +19,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.contributor.submit import PreparedSubmission, RevealArgs, Submitter, commitment_of
 from tests.support.chain.committee import stranger_lot
 from tests.support.submissions import prepare, read_items
-from tests.support.validator.digits_campaign import SCHEMA
+from tests.support.validator.digits_campaign import VIEW
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
 
@@ -75,10 +75,10 @@ def commit_for(client: ChainClient, campaign: int, contributor: str, lot: Lot, s
 async def open_campaign(world: World, host: Host, name: str = "sponsor", **changes: Any) -> Campaign:
     """Open a campaign with the default terms and these changes to its policy."""
     files, sponsor = digits_files(world.folder), Sponsor(host, world.client(name), quiet)
-    reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
+    reference = await sponsor.add(pack(read_items(files["reference"], VIEW)))
     policy = CampaignPolicy(
         price_wei=10**20,  # so high that any submission takes the whole reward
-        title="digits", item_schema=SCHEMA, reference=str(reference), license="CC0-1.0", consent="I agree.",
+        title="digits", columns=VIEW.columns, reference=str(reference), license="CC0-1.0", consent="I agree.",
         max_items=TERMS.max_items,
     ).replace(**changes)  # fmt: skip
     return Campaign(world, await sponsor.open_campaign(policy, OFFER, TERMS), sponsor, policy, files)

@@ -8,10 +8,10 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission
+from tests.support.items import array_view, make_item
 
-SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(8, 8), scale=16.0, classes=10)
+VIEW = array_view((8, 8), classes=10, scale=16.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +23,7 @@ class Cast:
 
 def items(pixels: np.ndarray, labels: np.ndarray) -> tuple[Item, ...]:
     rows = np.clip(np.rint(pixels), 0, 16).astype(np.uint8)
-    return tuple(Item(row.tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
+    return tuple(make_item(VIEW, row, int(label)) for row, label in zip(rows, labels, strict=True))
 
 
 def digits() -> tuple[np.ndarray, np.ndarray]:

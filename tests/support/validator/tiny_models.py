@@ -6,14 +6,15 @@ import numpy as np
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.campaigns.reference import load_located, locate_models
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from tests.support.items import array_view, make_item, text_view
 from tests.support.training.pretrained import save_model
 from tests.support.validator.digits_campaign import digits
 
-TEXTS = ItemSchema(modality="text", dtype="u1", shape=(100,), scale=1, classes=2)
-PHOTOS = ItemSchema(modality="image", dtype="u1", shape=(24, 24), scale=255, classes=10)
+TEXTS = text_view(100, classes=2)
+PHOTOS = array_view((24, 24), classes=10, scale=255)
 
 
 def save_models(folder: Path) -> Path:
@@ -23,22 +24,22 @@ def save_models(folder: Path) -> Path:
     return folder
 
 
-def random_items(schema: ItemSchema, count: int, random: np.random.Generator) -> tuple[Item, ...]:
+def random_items(view: RowView, count: int, random: np.random.Generator) -> tuple[Item, ...]:
     """Return enlarged digits, or texts whose class is their most common word."""
-    if schema.is_picture:
+    if view.is_picture:
         pixels, labels = digits()
         chosen = random.permutation(len(labels))[:count]
         images = (Image.fromarray((pixels[i].reshape(8, 8) * 15).astype(np.uint8)).resize((24, 24)) for i in chosen)
-        return tuple(Item(image.tobytes(), int(labels[i])) for image, i in zip(images, chosen, strict=True))
+        return tuple(make_item(view, image, int(labels[i])) for image, i in zip(images, chosen, strict=True))
     words = (["good", "good", "very", "film"], ["bad", "bad", "very", "film"])
     texts = (" ".join(random.choice(words[index % 2], random.integers(8, 16))) for index in range(count))
-    return tuple(Item(text.encode().ljust(100, b"\0"), index % 2) for index, text in enumerate(texts))
+    return tuple(make_item(view, text, index % 2) for index, text in enumerate(texts))
 
 
 def score_random_campaign(folder: Path, seed: int) -> CampaignScore:
     """Score two submissions, of photos if `seed` is even and of texts otherwise, with the models in `folder`."""
-    schema, choice = (TEXTS, (folder / "bert", folder / "gpt2")) if seed % 2 else (PHOTOS, (folder / "vit", ""))
-    models = load_located(locate_models(schema, str(choice[0]), str(choice[1]), lambda _: None), schema)
-    found = random_items(schema, 110, np.random.default_rng(seed))
+    view, choice = (TEXTS, (folder / "bert", folder / "gpt2")) if seed % 2 else (PHOTOS, (folder / "vit", ""))
+    models = load_located(locate_models(view, str(choice[0]), str(choice[1]), lambda _: None), view)
+    found = random_items(view, 110, np.random.default_rng(seed))
     entries = [RevealedSubmission(number, f"0x{number:040x}", found[60 + number :: 2]) for number in (0, 1)]
-    return score_campaign(found[:60], entries, schema, seed=seed, models=models)
+    return score_campaign(found[:60], entries, view, seed=seed, models=models)

@@ -3,11 +3,11 @@
 from unittest.mock import MagicMock
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.protocol.campaigns.capacity import Capacity
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
 from hydra_node.roles.sponsor.campaigns.create import quote_campaign, seconds_until_pay
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import campaign_manifest, images, importing, items, sealing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.roles.sponsor.jobs.training_data import gather
 from tests.support.ipfs.datasets import Memory, entry_of, picture, write_files

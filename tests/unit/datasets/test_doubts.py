@@ -6,11 +6,11 @@ import re
 import shlex
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.jobs import training_data

@@ -2,6 +2,7 @@ import re
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -9,7 +10,6 @@ from hydra_node.datasets import items
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.datasets.items import Item, Schema
 from hydra_node.ipfs.ipld import dag
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from tests.support.items import from_arrays
 
 DIGITS = Schema("u1", (2, 2), 16, 10)

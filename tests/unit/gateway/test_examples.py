@@ -3,10 +3,11 @@
 import asyncio
 from pathlib import Path
 
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
+
 from hydra_node.datasets import items
 from hydra_node.gateway.data.examples import _read_and_discard
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 SCHEMA = ItemSchema(modality="image", dtype="u1", shape=(32, 32), scale=255, classes=2)
 

@@ -126,7 +126,7 @@ class CampaignJudge(Judge):
         except (*_UNUSABLE, CouldNotCheckError, InvalidTermsError, ceilings.JobTooLargeError) as error:
             raise UnsuitableJobError(str(error)) from error
         self.pending_bytes = capacity.disk_bytes
-        self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.schema, capacity.reference_items)
+        self.retained_bytes = capacity.disk_bytes + payload_limit(capacity.view, capacity.reference_items)
         return capacity.compute_seconds
 
     async def _assess_as_juror(self) -> float:
@@ -267,7 +267,7 @@ class CampaignJudge(Judge):
                 terms = lifecycle.opening(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
-                limit = payload_limit(policy.item_schema, MAX_REFERENCE)
+                limit = payload_limit(policy.view, MAX_REFERENCE)
                 async for _ in read_chunks(host, Cid.parse(policy.reference), limit, stall, []):
                     pass  # stored on disk only, since anyone can open campaigns
                 scoring = await self._open_reference(policy)

@@ -17,10 +17,10 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_schema, located_items, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, located_items, to_items
 from hydra_node.protocol.campaigns.scores import Standing
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
 from hydra_node.roles.participant.documents import fetch_policy
@@ -47,7 +47,7 @@ class LocalLot:
 class LocalCampaign:
     """What a campaign scores against. It knows neither the final seed nor other contributors' items."""
 
-    schema: ItemSchema
+    view: RowView
     reference: Sequence[Item]
     models: Models = NO_MODELS
     wants: Sequence[WantedGroup] = ()
@@ -56,8 +56,8 @@ class LocalCampaign:
     @classmethod
     def from_table(cls, table: Table, *, new_classes: Sequence[str] = (), wants: Sequence[str] = ()) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
-        schema = ItemSchema.from_dict(infer_schema(table, new_classes=new_classes, wants=wants))
-        return cls(schema, to_items(table, schema))
+        view = RowView(infer_columns(table, new_classes=new_classes, wants=wants))
+        return cls(view, to_items(table, view.columns))
 
     @classmethod
     async def fetch(cls, client: ChainClient, node: WalletNode, campaign: int, report: Report) -> Self:
@@ -67,12 +67,12 @@ class LocalCampaign:
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
             known = await asyncio.to_thread(_files_from_hub, policy, report)
             models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
-        return cls(policy.item_schema, reference, models, policy.wants, policy.languages)
+        return cls(policy.view, reference, models, policy.wants, policy.languages)
 
     def read(self, path: Path, options: ReadOptions, report: Report) -> LocalLot:
         """Read a contributor's file or folder. Raises InvalidDataError."""
         with open_table(path, options, report) as table:
-            located = located_items(table, self.schema)
+            located = located_items(table, self.view.columns)
         return LocalLot(str(path), tuple(item for _, item in located), tuple(where for where, _ in located))
 
     def describe(self, lots: Sequence[LocalLot], standing: Standing) -> tuple[list[dict[str, Any]], list[Coverage]]:
@@ -97,25 +97,28 @@ class LocalCampaign:
             }
             for lot, entry in zip(lots, scored.submissions, strict=True)
         ]
-        return outcomes, describe_groups(self.schema, self.wants, scored.groups)
+        return outcomes, describe_groups(self.view, self.wants, scored.groups)
 
     def assess(self) -> dict[str, Any]:
         """Hold out a fifth of the reference, and submit it as it is and, if it has labels, with wrong ones."""
-        known = distinct(self.reference)
+        known = distinct(self.view, self.reference)
         facts: dict[str, Any] = {"items": len(known)}
+        if self.view.unchecked_columns:
+            facts["unchecked_columns"] = [column.name for column in self.view.unchecked_columns]
         if len(known) < ADVISED_REFERENCE:
             return facts | {"advice": f"too small to assess; use at least {ADVISED_REFERENCE} items"}
         random = np.random.default_rng(0)
         shuffled = [known[index] for index in random.permutation(len(known))]
         held_out = tuple(shuffled[: len(shuffled) // _HELD_OUT])
         lots = [RevealedSubmission(0, "honest_accepted", held_out)]
-        classes = self.schema.classes
+        classes = self.view.classes
         if classes > 1:
-            facts["smallest_class"] = int(np.bincount([item.label for item in shuffled], minlength=classes).min())
-            thin = Abstention.of(self.schema, known).thin_classes
-            facts["thin_classes"] = [self.schema.class_names[label] for label in thin]
+            facts["smallest_class"] = int(np.bincount(self.view.labels(shuffled), minlength=classes).min())
+            thin = Abstention.of(self.view, known).thin_classes
+            facts["thin_classes"] = [self.view.class_names[label] for label in thin]
             wrong = [
-                Item(item.features, (item.label + int(random.integers(1, classes))) % classes) for item in held_out
+                self.view.with_label(item, (self.view.label(item) + int(random.integers(1, classes))) % classes)
+                for item in held_out
             ]
             # These come first, or they would be rejected as copies.
             lots.insert(0, RevealedSubmission(0, "wrong_labels_accepted", tuple(wrong)))
@@ -129,7 +132,7 @@ class LocalCampaign:
     def _score(self, submissions: Sequence[RevealedSubmission]) -> CampaignScore:
         rules: dict[str, Any] = {"models": self.models, "wants": self.wants}
         with using():
-            return score_campaign(self.reference, submissions, self.schema, seed=0, languages=self.languages, **rules)
+            return score_campaign(self.reference, submissions, self.view, seed=0, languages=self.languages, **rules)
 
 
 def _files_from_hub(policy: CampaignPolicy, note: Report) -> dict[str, bytes]:

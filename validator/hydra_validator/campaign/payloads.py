@@ -147,7 +147,7 @@ class Payloads:
         if fault:
             return reveal.rejected(fault)
         cid = Cid.parse(reveal.cid)
-        limit = payload_limit(self._policy.item_schema, reveal.item_count)
+        limit = payload_limit(self._policy.view, reveal.item_count)
         try:
             packed = await read_file(self._host, cid, limit, self._stall_seconds, [] if blocks is None else blocks)
             keys = await self._obtain_keys(reveal, packed) if self._policy.sealed else None
@@ -222,11 +222,11 @@ class Payloads:
         record = await asyncio.to_thread(self._keys.ring.get, cid, self._job_id)
         if record:
             return record.keys
-        await self._decode(reveal, partial(sandboxed.check_boxes, self._policy, packed, reveal.item_count))
+        await self._decode(reveal, partial(sandboxed.check_boxes, packed, reveal.item_count))
         return await self._keys.obtain(self._job_id, cid, self._stall_seconds, verify)
 
     async def _inspect(self, reveal: Reveal, packed: bytes, keys: sealing.Keys | None) -> sandboxed.PayloadContents:
-        return await self._decode(reveal, partial(sandboxed.inspect, self._policy, packed, reveal.item_count, keys))
+        return await self._decode(reveal, partial(sandboxed.inspect, packed, reveal.item_count, keys))
 
     async def _decode(self, reveal: Reveal, call: partial[T]) -> T:
         self.unchecked.setdefault(reveal, 0)  # the wait for a turn is this machine's own delay

@@ -98,7 +98,7 @@ class Scoring:
         """Return the resources that this many submissions need."""
         policy = self.campaign.policy
         sizes: dict[str, int] = {role: model.size for role, model in policy.models.items()}
-        return Capacity(policy.item_schema, self.reference_items, submissions, items_each, sizes)
+        return Capacity(policy.view, self.reference_items, submissions, items_each, sizes)
 
     async def rehearse(self) -> float:
         """Run the function `rehearse` as a trial. Raises its errors, or CouldNotCheckError."""
@@ -161,14 +161,14 @@ class Scoring:
             return await self.workers.run(subject, call, limits, grant)
 
 
-def check_boxes(policy: CampaignPolicy, packed: bytes, max_items: int) -> None:
+def check_boxes(packed: bytes, max_items: int) -> None:
     """Raise MalformedSubmissionError unless a payload is a sealed one. It needs no keys."""
-    sealing.unpack(packed, schema=policy.item_schema, max_items=max_items)
+    sealing.unpack(packed, max_items=max_items)
 
 
-def inspect(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
+def inspect(packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
     """Decode a payload, with `keys` if it is sealed. Raises MalformedSubmissionError or WrongKeyError."""
-    found = _unpack(policy, packed, max_items, keys)
+    found = _unpack(packed, max_items, keys)
     return PayloadContents(len(found), merkle.root([items.item_hash(item) for item in found]))
 
 
@@ -188,8 +188,8 @@ def rehearse(policy: CampaignPolicy) -> float:
     with PipedClient() as ipfs:
         models = load_models(ipfs, policy)
         reference = load_reference(ipfs, policy)
-    check_reference(reference, policy.item_schema)
-    seconds = models.time_item(policy.item_schema.shape[0])
+    check_reference(reference, policy.view)
+    seconds = models.time_item(policy.view.text_bytes)
     _score(policy, models, reference[:_TRIAL_ITEMS], [RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])], 0)
     return seconds
 
@@ -206,7 +206,9 @@ def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, clu
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
     """Return the reference set. Blocks while it fetches it from the sponsor or a validator. Raises StorageError."""
     packed = ipfs.cat(Cid.parse(policy.reference), items.MAX_PAYLOAD_BYTES)
-    return items.unpack(packed, schema=policy.item_schema).items
+    reference = items.unpack(packed)
+    items.check(policy.columns, reference)
+    return reference
 
 
 def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:
@@ -219,22 +221,22 @@ def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, by
         for role, model in policy.models.items()
     }
     require_trusted(files)
-    return Models.load(files, policy.item_schema.modality)
+    return Models.load(files, policy.view.modality)
 
 
 def _load(ipfs: IpfsClient, policy: CampaignPolicy, stored: StoredSubmission) -> RevealedSubmission:
     if stored.fault:
         return RevealedSubmission(stored.id, stored.contributor, (), stored.fault, stored.standing)
-    packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.item_schema, stored.item_count))
-    found = _unpack(policy, packed, stored.item_count, stored.keys)
+    packed = ipfs.cat(Cid.parse(stored.cid), payload_limit(policy.view, stored.item_count))
+    found = _unpack(packed, stored.item_count, stored.keys)
     return RevealedSubmission(stored.id, stored.contributor, found, standing=stored.standing)
 
 
-def _unpack(policy: CampaignPolicy, packed: bytes, max_items: int, keys: sealing.Keys | None) -> tuple[items.Item, ...]:
+def _unpack(packed: bytes, max_items: int, keys: sealing.Keys | None) -> tuple[items.Item, ...]:
     if keys is not None:
-        return sealing.unpack(packed, schema=policy.item_schema, max_items=max_items).open(keys)
+        return sealing.unpack(packed, max_items=max_items).open(keys)
     # Scoring validates items individually, so one invalid item does not void the submission.
-    return items.unpack(packed, schema=policy.item_schema, max_items=max_items, check_items=False).items
+    return items.unpack(packed, max_items=max_items)
 
 
 def _score(
@@ -250,7 +252,7 @@ def _score(
         return score_campaign(
             reference,
             submissions,
-            policy.item_schema,
+            policy.view,
             seed=seed,
             models=models,
             wants=policy.wants,

@@ -6,14 +6,14 @@ from typing import NamedTuple
 import numpy as np
 
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_validator.scoring import rows
 from hydra_validator.scoring.rows import Integers, Values
 
-NAME = "hydra-score-8"
+NAME = "hydra-score-9"
 ORDINARY, BUCKETS = 32, 64
 """The score that earns a campaign's price, and the best score, which only invited contributors reach."""
 _BENEFIT_OF_DOUBT = 6  # unchecked items that count as passed, so that two slips among three checked ones void nothing
 
+MALFORMED = "malformed"
 OUT_OF_DISTRIBUTION = "out-of-distribution"
 INCOHERENT = "incoherent"
 LABEL_MISMATCH = "label-mismatch"
@@ -23,8 +23,7 @@ NEAR_DUPLICATE = "near-duplicate"
 POOR_SUBMISSION = "poor-submission"
 TOO_FEW = "too-few-items"
 REASONS = (
-    *("", "unchecked"),
-    *(rows.WRONG_SHAPE, rows.NOT_FINITE, rows.LABEL_OUT_OF_RANGE, rows.NOT_TEXT, rows.NOT_CANONICAL),
+    *("", "unchecked", MALFORMED),
     *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
     *(POOR_SUBMISSION, TOO_FEW),
 )

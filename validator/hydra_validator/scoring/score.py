@@ -15,17 +15,19 @@ from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
 from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.scores import Standing
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.pay import Claim
 from hydra_validator.scoring.pieces import map_pieces
-from hydra_validator.scoring.rows import Rows, find_faults
+from hydra_validator.scoring.rows import Rows
+from hydra_validator.scoring.rule import MALFORMED
 
 if TYPE_CHECKING:
     from hydra_validator.scoring.scorer import Scorer
+    from hydra_validator.scoring.unread import UnreadScorer
 
 EMPTY = "empty"
 MAX_REFERENCE = 100_000
@@ -103,7 +105,7 @@ def seed_of(round_seed: bytes, job_id: int) -> int:
 def score_campaign(
     reference: Sequence[Item],
     submissions: Sequence[RevealedSubmission],
-    schema: ItemSchema,
+    view: RowView,
     *,
     seed: int,
     models: Models = NO_MODELS,
@@ -115,7 +117,7 @@ def score_campaign(
     Args:
         reference: The sponsor's reference set.
         submissions: The revealed submissions, in the order of their commits on chain.
-        schema: The form of the items.
+        view: The scorer's view of the items.
         seed: Random seed from 0 to 2^31 - 1, which contributors do not know when they commit.
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
@@ -127,25 +129,32 @@ def score_campaign(
     # These take seconds to import, and a validator needs them only in its sandboxes.
     from hydra_validator.scoring.encoders import fit_encoder
     from hydra_validator.scoring.scorer import Scorer
+    from hydra_validator.scoring.unread import UnreadScorer
 
-    check_reference(reference, schema)
+    check_reference(reference, view)
     submitted = [item for entry in submissions if not entry.fault for item in entry.items]
     if not submitted:
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
 
     # Learn from the reference.
-    known = in_random_order(reference)
-    encoder = fit_encoder(schema, models, known, seed)
-    scorer = Scorer.fit(known, encoder, Abstention.of(schema, known, languages), seed)
+    known = in_random_order(view, reference)
+    encoder = fit_encoder(view, models, known, seed)
+    scorer: Scorer | UnreadScorer
+    if encoder is None:
+        scorer = UnreadScorer(view, set(map(view.content, known)))
+        encode = scorer.encode
+    else:
+        scorer = Scorer.fit(known, encoder, Abstention.of(view, reference, languages), seed)
+        encode = encoder.encode
 
     # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
-    faults = dict(zip(submitted, find_faults(submitted, schema), strict=True))
+    faults = {item: "" if view.is_well_formed(item) else MALFORMED for item in submitted}
     sound = [item for item in faults if not faults[item]]
-    rows = Rows.join(map_pieces(encoder.encode, sound)) if sound else scorer.sample.take(slice(0))
+    rows = Rows.join(map_pieces(encode, sound)) if sound else encode(known[:1]).take(slice(0))
     row_of = {item: place for place, item in enumerate(sound)}
 
     # Judge the submissions in order, since a copy belongs to the first, and apply the sponsor's policy.
-    tally = Tally(schema, wants)
+    tally = Tally(view, wants)
     scores = []
     for entry in submissions:
         if entry.fault or not entry.items:
@@ -157,22 +166,24 @@ def score_campaign(
     return CampaignScore(tuple(scores), tally.groups(reference))
 
 
-def check_reference(items: Sequence[Item], schema: ItemSchema) -> None:
+def check_reference(items: Sequence[Item], view: RowView) -> None:
     """Raise InvalidReferenceError unless items can be measured against these."""
     remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
-    count = len(distinct(items))
+    for place, item in enumerate(items):
+        if not view.is_well_formed(item):
+            raise InvalidReferenceError(f"item {place} of the reference set is malformed or blank", remedy=remedy)
+    count = len(distinct(view, items))
     if count < MIN_REFERENCE or len(items) > MAX_REFERENCE:
         raise InvalidReferenceError(
             f"the reference set has {len(items)} items, {count} of them distinct",
             expected=f"{MIN_REFERENCE} to {MAX_REFERENCE}",
             remedy=remedy,
         )
-    for place, fault in enumerate(find_faults(items, schema)):
-        if fault:
-            raise InvalidReferenceError(f"item {place} of the reference set is malformed ({fault})", remedy=remedy)
 
 
-def _score_submission(scorer: Scorer, entry: RevealedSubmission, faults: Sequence[str], rows: Rows) -> SubmissionScore:
+def _score_submission(
+    scorer: Scorer | UnreadScorer, entry: RevealedSubmission, faults: Sequence[str], rows: Rows
+) -> SubmissionScore:
     """Score the items without `faults`, which `rows` encodes, and put their verdicts in the submission's order."""
     reasons = np.array(faults, dtype=object)
     buckets = np.zeros(len(faults), dtype=np.int64)
@@ -205,17 +216,18 @@ def _unscored(entry: RevealedSubmission) -> SubmissionScore:
 class Tally:
     """Applies a policy's extra pay to scored submissions, and counts them by group."""
 
-    def __init__(self, schema: ItemSchema, wants: Sequence[WantedGroup]) -> None:
-        self._schema = schema
+    def __init__(self, view: RowView, wants: Sequence[WantedGroup]) -> None:
+        self._view = view
         self._wants = wants
-        self._extra_percent = {number: want.extra_percent for number, want in enumerate(wants, schema.classes)}
+        self._extra_percent = {number: want.extra_percent for number, want in enumerate(wants, view.classes)}
         self._submitted: Counter[int] = Counter()
         self._accepted: Counter[int] = Counter()
 
     def add(self, score: SubmissionScore, items: Sequence[Item]) -> SubmissionScore:
         """Count a submission's `items`, and return its `score` with the extra pay applied."""
         hundredths = 0
-        for place, groups in enumerate(find_groups(self._schema, self._wants, items)):
+        sound = {place: item for place, item in enumerate(items) if score.reasons[place] != MALFORMED}
+        for place, groups in zip(sound, find_groups(self._view, self._wants, list(sound.values())), strict=True):
             self._submitted.update(groups)
             if not score.buckets[place]:
                 continue
@@ -232,5 +244,5 @@ class Tally:
         """Return the counts of every wanted group, and of every class."""
         return tuple(
             GroupCounts(number, known, self._submitted[number], self._accepted[number])
-            for number, known in enumerate(count_reference(self._schema, self._wants, reference))
+            for number, known in enumerate(count_reference(self._view, self._wants, reference))
         )

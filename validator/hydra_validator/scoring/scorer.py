@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
-from hydra_node.protocol.campaigns.reading import decode_text
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
 from hydra_validator.scoring.duplicates import DuplicateIndex
@@ -51,6 +51,7 @@ class ScoredItems(NamedTuple):
 class Scorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
+    view: RowView
     seed: int
     abstention: Abstention
     unreadable_languages: list[str]
@@ -77,24 +78,25 @@ class Scorer:
                 reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None
             )
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
-        covered_classes = encoder.schema.classes - len(abstention.thin_classes)
+        covered_classes = encoder.view.classes - len(abstention.thin_classes)
         return cls(
+            view=encoder.view,
             seed=seed,
             abstention=abstention,
             unreadable_languages=unreadable,
-            sample=_in_context(reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
-            seen={item.features for item in items},
+            sample=_in_context(encoder.view, reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
+            seen=set(map(encoder.view.content, items)),
             duplicates=DuplicateIndex.fit(reference, numbers),
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
             signals=_signals(encoder, unreadable),
             labels=LabelChecker.fit(reference) if covered_classes > 1 else None,
-            need=Need.fit(reference, encoder.schema.classes),
+            need=Need.fit(reference, encoder.view.classes),
         )
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
         """Score the well-formed `items` of the next submission, given as `rows`. There must be at least one."""
-        rows = _in_context(rows, items, self.abstention)
+        rows = _in_context(self.view, rows, items, self.abstention)
         foreign = np.isin(rows.language, self.abstention.languages[1:])
         unreadable = np.isin(rows.language, self.unreadable_languages)
         unchecked = rows.thin | foreign
@@ -134,20 +136,21 @@ class Scorer:
         # Only accepted items are remembered, so a mislabeled early copy takes nothing from its owner.
         accepted = reasons == ""
         self.duplicates.add(rows.take(accepted))
-        self.seen.update(items[place].features for place in np.flatnonzero(accepted).tolist())
+        self.seen.update(self.view.content(items[place]) for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
         need = self.need.measure(rows) if is_invited else np.zeros(len(rows))
         buckets = rule.buckets(need, novelty, verdict.retained)
         buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
+        unchecked |= np.array([self.abstention.is_partly_unread(self.view, item) for item in items])
         return ScoredItems(np.where(accepted, buckets, 0), reasons, unchecked & accepted, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""
         repeated, earlier = [], set()
-        for item in items:
-            repeated.append(item.features in self.seen or item.features in earlier)
-            earlier.add(item.features)
+        for content in map(self.view.content, items):
+            repeated.append(content in self.seen or content in earlier)
+            earlier.add(content)
         return np.array(repeated)
 
     def _judge_labels(self, rows: Rows, *, is_invited: bool) -> Integers:
@@ -172,24 +175,24 @@ class Scorer:
         return np.asarray(is_gibberish | ~(rows.thin | unreadable | is_invited))
 
 
-def _in_context(rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:
+def _in_context(view: RowView, rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:
     """Add what an encoder cannot know, since it depends on the campaign and on the rest of the submission."""
     rows = replace(rows, thin=np.isin(rows.labels, abstention.thin_classes))
     if not abstention.languages:
         return rows
-    return replace(rows, language=identify([decode_text(item.features) for item in items], abstention.languages))
+    return replace(rows, language=identify([view.text(item) for item in items], abstention.languages))
 
 
 def _signals(encoder: Encoder, unreadable_languages: Sequence[str]) -> list[tuple[str, Signal]]:
     """Return the signals that suit a campaign's kind of data, each with the reason that it gives."""
-    if encoder.schema.is_picture:
+    if encoder.view.is_picture:
         return [(rule.INCOHERENT, coherence.blank_photos)]
     if isinstance(encoder, ImageEncoder):
         return [(rule.INCOHERENT, coherence.noisy_pixels)]
     if isinstance(encoder, TableEncoder):
         return [(rule.INCOHERENT, partial(coherence.shuffled_rows, categories=len(encoder.categories)))]
     signals: list[tuple[str, Signal]] = []
-    if encoder.schema.has_replies:
+    if encoder.view.has_replies:
         signals.append((rule.REPLY_MISMATCH, partial(coherence.unfitting_replies, unreadable=unreadable_languages)))
     if encoder.models.language is not None:
         signals.append((rule.INCOHERENT, coherence.word_salad))

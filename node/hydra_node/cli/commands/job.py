@@ -116,24 +116,28 @@ def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) 
 
 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
-    hidden = ("item_schema", "version", "wants", "reference_counts")
+    from hydra_node.datasets.audio import SAMPLE_RATE  # imports NumPy
+
+    hidden = ("columns", "version", "wants", "reference_counts")
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
     fields["instructions"] = " ".join(policy.instructions.split()) or None
     fields["languages"] = policy.languages or None
     fields["columns"] = []
-    for column in policy.item_schema.typed_columns():
+    for column in policy.columns:
         text = f"{column.name!r}: {column.describe()}"
         if column.kind == "image":
-            text += f" of {column.shape[1]} x {column.shape[0]} pixels"
+            text += f" of up to {max(column.shape[:2])} pixels a side"
+        elif column.kind == "audio":
+            text += f" of up to {column.shape[0] / SAMPLE_RATE:g} s"
         elif column.kind == "array":
             text = f"{column.name!r}: {' x '.join(map(str, column.shape))} numbers"
         elif column.kind in ("text", "messages"):
             text += f" of up to {column.shape[0]:,} bytes"
-        elif column.kind == "category" and column.role == "input":
+        elif column.kind == "category" and column.role != "label":
             text += " or a new name"
         fields["columns"].append(text)
-    fields["class_names"] = list(policy.item_schema.class_names)
+    fields["class_names"] = list(policy.view.class_names)
     return fields
 
 

@@ -120,6 +120,13 @@ class ColumnProfile:
         return "category" if repeats and self.most_characters <= MAX_NAME and not self.is_prose else "text"
 
     @property
+    def has_groups(self) -> bool:
+        """Whether the values are names or whole numbers that several rows share."""
+        if self.kind == "number":
+            return not self.counts["fraction"] and len(self.names) <= min(self.max_names, max(1, self.scalars / 2))
+        return self.kind == "category" and not (self.has_dates or self.has_lists)
+
+    @property
     def has_dates(self) -> bool:
         """Whether the values are dates. A few others among them are errors, which conversion reports."""
         return any(sums.count >= _MOSTLY * self.scalars for sums in self.date_sums.values())

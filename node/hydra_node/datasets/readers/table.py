@@ -9,6 +9,7 @@ from contextlib import closing, contextmanager
 from functools import cache, cached_property, partial
 from itertools import chain
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any
 
 from msgspec.structs import replace
@@ -153,8 +154,15 @@ class Table:
         self.count = 0
         self.scan()
 
-    def infer_columns(self, *, keep_unused: bool) -> dict[str, Column]:
-        """Return the typed columns by name, and report them."""
+    def infer_columns(
+        self, *, keep_unused: bool, groups: Mapping[str, Kind] = MappingProxyType({})
+    ) -> dict[str, Column]:
+        """Return the typed columns by name, and report them.
+
+        Args:
+            keep_unused: Whether to keep all columns that training does not use.
+            groups: Columns to keep even if training does not use them, each with the kind that it then has.
+        """
         readable = {name: each for name, each in self.profiles.items() if name not in self.options.drop}
         column_roles.require_columns([*self.options.drop, *self.options.use], self._all_profiles)
         self._require_skipped_rows()
@@ -168,7 +176,7 @@ class Table:
             doubts.check_guess(readable, assigned, self.options, omitted)
         except InvalidDataError as error:
             raise InvalidDataError(f"{self.name}: {error.what}", expected=error.expected, remedy=error.remedy) from None
-        kept = [name for name in self.profiles if keep_unused or name in self.options.keep]
+        kept = [name for name in self.profiles if keep_unused or name in self.options.keep or name in groups]
         tabular = {
             name for name, (kind, role) in assigned.items() if kind in ("number", "category") and role == "input"
         }
@@ -178,7 +186,9 @@ class Table:
         if tabular and unread:
             self.report(f"  bookkeeping, which is no input unless you pass --use COLUMN: {abbreviate(unread, _SHOWN)}")
         for name, profile in self.profiles.items():
-            if keep_unused or name in self.options.keep:
+            if name in groups:
+                assigned.setdefault(name, (groups[name], "unused"))
+            elif keep_unused or name in self.options.keep:
                 assigned.setdefault(name, (_unused_kind(profile), "unused"))
             elif name not in assigned:
                 self.report(f"  {name!r}: not used for training, left out")
@@ -188,6 +198,11 @@ class Table:
         for name, column in columns.items():
             self.report(f"  and {len(hidden):,} more number columns" if name in hidden else self._describe(column))
         return columns
+
+    def find_groups(self) -> list[str]:
+        """Return the columns whose values repeat as the names of groups do, such as a dialect or a speaker's number."""
+        ignored = {*bookkeeping.find(self._all_profiles), *self.options.skipped_values()}
+        return [name for name, profile in self.profiles.items() if name not in ignored and profile.has_groups]
 
     def columns_like(self, wanted: Sequence[Column]) -> dict[str, Column]:
         """Return the columns of other data, keyed by their names here, instead of inferring them.
@@ -418,7 +433,8 @@ class Table:
             )
         if column.kind == "number":
             self._check_separators(name)
-        if name not in self._label_lists and self._has_class_in_list(name, column.kind, column.role):
+        has_lists = column.kind in ("categories", "tags") or self._has_class_in_list(name, column.kind, column.role)
+        if has_lists and name not in self._label_lists:
             self._scan_label_lists(name, column.kind)  # a campaign's columns arrive without this scan
         takes_single_values = column.kind in ("text", "category") and name not in self._label_lists
         if takes_single_values and column.role not in ("unused", "tools"):
@@ -511,6 +527,8 @@ class Table:
         counts = profile.counts
         if column.role == "unused" and column.name in self.options.keep:
             return f"  {column.name!r}: not read by the model, but stored with the dataset"
+        if column.role == "unused" and column.kind in ("category", "number"):
+            return f"  {column.name!r}: group, {column.describe()}; published, but not used for training (see --drop)"
         if column.role == "unused":
             return f"  {column.name!r}: not used for training, but published with the dataset (see --drop)"
         facts = [column.role, column.describe()]

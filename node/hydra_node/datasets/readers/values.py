@@ -75,7 +75,7 @@ def converter(column: Column) -> Callable[[Any], Any]:
         "messages": partial(to_messages, is_prompt=column.role == "prompt"),
         "array": partial(_to_array, column),
     }
-    is_open = column.kind == "category" and column.shape and column.role == "input"
+    is_open = column.kind == "category" and column.shape and column.role != "label"
     convert = to_name if is_open else converters[column.kind]
     is_table_cell = column.role == "input" and column.kind in ("number", "category")
     optional = is_table_cell or column.role in ("unused", "prompt", "system")

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 from PIL import Image
 
-from hydra_node.datasets import items, records
+from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -21,8 +21,8 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.view import RowView, written_texts
 from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12
@@ -46,19 +46,18 @@ def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy)
 
     A sealed campaign never has any: its reference is likely to be as sensitive as the data that it collects.
     """
-    schema = policy.item_schema
-    if policy.sealed or schema.dtype != "u1":
+    view = policy.view
+    if policy.sealed:
         return []
-    # The cache's keys must be hashable, which a schema is not.
-    return cache.load(_read_and_discard, store, policy.reference, schema.canonical_bytes()).value or []
+    return cache.load(_read_and_discard, store, policy.reference, view).value or []
 
 
-def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schema: bytes) -> list[Example]:
+def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, view: RowView) -> list[Example]:
     """Leave no reference on disk, because anybody can open campaigns and no budget covers them."""
     cid = Cid.parse(reference)
     was_stored = store.has(cid)
     try:
-        return _read(ipfs, reference, ItemSchema.from_json(schema))
+        return _read(ipfs, reference, view)
     except StorageError as error:
         if not store.has(cid):
             raise  # nothing has arrived, so a retry is cheap
@@ -69,32 +68,33 @@ def _read_and_discard(ipfs: IpfsClient, store: BlockStore, reference: str, schem
             store.discard(cid)
 
 
-def _read(ipfs: IpfsClient, reference: str, schema: ItemSchema) -> list[Example]:
+def _read(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
     data = ipfs.cat(Cid.parse(reference), MAX_REFERENCE_BYTES, timeout=FETCH_TIMEOUT)
     try:
-        payload = items.unpack(data, schema=schema)
+        payload = items.unpack(data)
+        items.check(view.columns, payload)
     except MalformedSubmissionError as error:  # the cache would retry a failure, but these bytes never change
         _log.warning("no examples from the reference %s: %s", reference, error)
         return []
     classes: dict[int, list[items.Item]] = defaultdict(list)
-    for item in payload.items:
-        classes[item.label].append(item)
+    for item in payload:
+        classes[view.label(item)].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
     chosen = [item for item in in_turns if item is not None][:MAX_EXAMPLES]
-    return [_example(item, schema) for item in chosen]
+    return [_example(item, view) for item in chosen]
 
 
-def _example(item: items.Item, schema: ItemSchema) -> Example:
-    if schema.is_picture:
-        return Example(item.label, image=_thumbnail(item, schema))
-    columns = schema.typed_columns()
-    if records.is_table(columns):
-        cells = records.decode(columns, item.features)
+def _example(item: items.Item, view: RowView) -> Example:
+    if view.is_picture:
+        return Example(view.label(item), image=_thumbnail(item, view))
+    columns = view.content_columns
+    if view.modality == "tabular":
+        cells = view.cells(item)
         filled = [column for column in columns if cells.get(column.name) is not None]
         text = "\n".join(f"{column.name}: {_format_cell(column, cells[column.name])}" for column in filled)
     else:
-        text = item.features.rstrip(b"\0").decode(errors="replace")
-    return Example(item.label, text=text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…")
+        text = "\n".join(written_texts(columns, view.cells(item)))
+    return Example(view.label(item), text=text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…")
 
 
 def _format_cell(column: Column, cell: object) -> str:
@@ -103,8 +103,8 @@ def _format_cell(column: Column, cell: object) -> str:
     return str(np.datetime64(int(cell), "s")) if column.date else f"{cell:g}"
 
 
-def _thumbnail(item: items.Item, schema: ItemSchema) -> bytes:
-    image = Image.fromarray(np.frombuffer(item.features, np.uint8).reshape(schema.shape))
+def _thumbnail(item: items.Item, view: RowView) -> bytes:
+    image = Image.fromarray(view.cells(item)[view.content_columns[0].name])
     image.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
     file = io.BytesIO()
     image.save(file, "JPEG", quality=90)

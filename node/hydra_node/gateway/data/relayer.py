@@ -536,11 +536,10 @@ class Relayer:
 
 
 def _read_policy(ipfs: IpfsClient, terms: CampaignTerms, job: JobTerms) -> CampaignPolicy | None:
-    """Return a policy, or None if it has too many labels for a page. Raises HydraError if its schema is invalid."""
+    """Return a policy, or None if it has too many labels for a page. Raises HydraError if it is invalid."""
     policy = download_policy(ipfs, terms, job)
-    if policy.item_schema.classes > MAX_LABELS:
+    if policy.view.classes > MAX_LABELS:
         return None
-    items.Schema.of(policy.item_schema)
     return policy
 
 

@@ -1,11 +1,13 @@
 """HTTP endpoints for data contributions.
 
-An upload is a sequence of items in the campaign's own format: a little-endian uint32 label, then the feature bytes.
+An upload is a sequence of items: a little-endian uint32 label, then the feature bytes.
 The browser scales photos to raw pixels, so the gateway decodes no image. Unsigned uploads stay in bounded memory.
 """
 
 import asyncio
 import contextlib
+import math
+import struct
 from collections import Counter
 from collections.abc import Iterator
 from typing import Annotated, Any, TypeVar
@@ -16,14 +18,14 @@ from cachetools import TTLCache
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.datasets import items, personal_data, records
-from hydra_node.datasets.features import encoded_columns
+from hydra_node.datasets import items, personal_data
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.budget import RelayRefusedError, fits_share
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
@@ -101,7 +103,7 @@ class DataApi:
         return web.json_response({"chain": chain, "campaigns": campaigns})
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
-        schema = policy.item_schema
+        view = policy.view
         history = self._relayer.client.history
         job = job_state(history, number)
         kind = _shown_kind(policy)
@@ -115,8 +117,8 @@ class DataApi:
             "sealed": policy.sealed,
             "number": number,
             "kind": kind,
-            "shape": schema.shape,
-            "labels": schema.class_names,
+            "shape": view.content_columns[0].shape,
+            "labels": view.class_names,
             "examples": [{"label": each.label, "text": each.text} for each in examples],
             "wanted_groups": len(policy.wants),
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
@@ -151,7 +153,7 @@ class DataApi:
 
     async def _example(self, request: web.Request) -> web.StreamResponse:
         policy = self._relayer.open_campaigns().get(int(request.match_info["campaign"]))
-        examples = self._relayer.examples(policy) if policy and policy.item_schema.is_picture else []
+        examples = self._relayer.examples(policy) if policy and policy.view.is_picture else []
         index = int(request.match_info["index"])
         if index >= len(examples):
             raise web.HTTPNotFound(text="Image not found.")
@@ -165,15 +167,15 @@ class DataApi:
         policy = self._relayer.open_campaigns().get(query.campaign)
         if policy is None or not item_kind(policy):
             raise RelayRefusedError(f"campaign {query.campaign} is not accepting data through this gateway")
-        size = LABEL_BYTES + items.item_bytes(policy.item_schema)
+        size = LABEL_BYTES + math.prod(policy.view.content_columns[0].shape)
         body = bytearray()
         with self._turn(request) as subnet:
             try:
                 await self._receive(request, subnet, body, size * _max_items(policy))
                 async with self._workers:
-                    found = _split_items(body, size)
+                    found = _split_items(policy.view, body, size)
                     if item_kind(policy) == "text" and not query.keep_personal_data:
-                        flagged = await asyncio.to_thread(_find_personal_data, found)
+                        flagged = await asyncio.to_thread(_find_personal_data, policy.view, found)
                         if flagged:
                             return web.json_response({"personal_data": flagged})
                     redemption = bytes.fromhex(query.redemption[2:])
@@ -243,21 +245,21 @@ class DataApi:
 
 def item_kind(policy: CampaignPolicy) -> str:
     """Return "photo" or "text" if the page can collect a campaign's items, and otherwise ""."""
-    schema = policy.item_schema
-    if schema.dtype != "u1" or _max_items(policy) < MIN_ITEMS:
+    view = policy.view
+    if view.unchecked_columns or _max_items(policy) < MIN_ITEMS:
         return ""
-    if schema.is_picture:
+    if view.is_picture:
         return "photo"
-    return "text" if [column.kind for column in encoded_columns(schema.typed_columns())] == ["text"] else ""
+    return "text" if [column.kind for column in view.content_columns] == ["text"] else ""
 
 
 def _shown_kind(policy: CampaignPolicy) -> str:
     """Like `item_kind`, but "row" for a table, which the page describes although it cannot collect it."""
-    return "row" if records.is_table(policy.item_schema.typed_columns()) else item_kind(policy)
+    return "row" if policy.view.modality == "tabular" else item_kind(policy)
 
 
 def _max_items(policy: CampaignPolicy) -> int:
-    return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + items.item_bytes(policy.item_schema)))
+    return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + math.prod(policy.view.content_columns[0].shape)))
 
 
 def _require_room(used: Counter[str], subnet: str, size: int) -> None:
@@ -265,14 +267,27 @@ def _require_room(used: Counter[str], subnet: str, size: int) -> None:
         raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
 
 
-def _split_items(body: bytearray, size: int) -> list[items.Item]:
-    records = (bytes(body[start : start + size]) for start in range(0, len(body), size))
-    return [items.Item(each[LABEL_BYTES:], int.from_bytes(each[:LABEL_BYTES], "little")) for each in records]
+def _split_items(view: RowView, body: bytearray, size: int) -> list[items.Item]:
+    if len(body) % size:
+        raise RelayRefusedError("the upload ends within an item")
+    (column,) = view.content_columns
+    names = dict(enumerate(view.class_names))
+    found = []
+    for start in range(0, len(body), size):
+        label = int.from_bytes(body[start : start + LABEL_BYTES], "little")
+        cell = bytes(body[start + LABEL_BYTES : start + size])
+        if column.kind == "image":
+            cell = struct.pack("<HH", *column.shape[:2]) + cell
+        cells = {column.name: cell.rstrip(b"\0") if column.kind == "text" else cell}
+        if view.class_column:
+            cells[view.class_column.name] = names.get(label, "").encode()
+        found.append(items.join(cells.get(each.name) for each in view.columns))
+    return found
 
 
-def _find_personal_data(texts: list[items.Item]) -> list[dict[str, Any]]:
+def _find_personal_data(view: RowView, texts: list[items.Item]) -> list[dict[str, Any]]:
     """Return the index and the first finding, masked, of each text that has personal data."""
-    unpadded = [item.features.rstrip(b"\0") for item in texts]
+    unpadded = [view.content(item) for item in texts]
     if sum(map(len, unpadded)) > MAX_TEXT_BYTES:
         raise RelayRefusedError("these texts are too long for one upload", remedy="submit fewer at a time")
     decoded = (text.decode(errors="replace") for text in unpadded)

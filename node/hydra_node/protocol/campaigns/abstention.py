@@ -3,6 +3,9 @@
 Three photos say little about a class, and English examples say nothing about Swahili. Such items are accepted as
 *unchecked*. Which they are follows from the reference and the policy alone, so the sponsor is told before it pays, and
 no contributor can exempt an item by making it strange.
+
+Two further cases exempt an item from no check, but make it unchecked if it passes: a column that no signal judges, such
+as a numeric label, and a system prompt that the reference lacks.
 """
 
 import hashlib
@@ -15,8 +18,7 @@ import numpy as np
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.coverage import distinct
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
-from hydra_node.protocol.campaigns.reading import decode_text
+from hydra_node.protocol.campaigns.view import RowView
 
 UNCHECKED_PERCENT = 50
 """The most that strangers' unchecked items earn together, in percent of the reward that invited contributors leave."""
@@ -32,26 +34,33 @@ class Abstention:
     Attributes:
         thin_classes: The labels with too few examples, in ascending order.
         languages: ISO 639 codes: the reference's main language, and then the unchecked ones. Empty without texts.
+        system_prompts: The system prompts and tool lists of the reference.
     """
 
     thin_classes: tuple[int, ...]
     languages: tuple[str, ...]
+    system_prompts: frozenset[str] = frozenset()
 
     @classmethod
-    def of(cls, schema: ItemSchema, reference: Sequence[Item], declared: Sequence[str] = ()) -> Self:
+    def of(cls, view: RowView, reference: Sequence[Item], declared: Sequence[str] = ()) -> Self:
         """Find them for a well-formed reference set and the `declared` languages."""
-        known = in_random_order(reference)
-        labels = [item.label for item in known]
-        counts = np.bincount(labels, minlength=schema.classes)
+        known = in_random_order(view, reference)
+        labels = view.labels(known)
+        counts = np.bincount(labels, minlength=view.classes)
         # Beside a hundred examples of the other classes, a classifier overlooks ten. Beside ten, it does not.
         enough = np.clip(np.median(counts[labels]) / _OUTNUMBERED, _ALWAYS_THIN, _NEVER_THIN)
         thin = tuple(np.flatnonzero(counts < enough).tolist())
-        if schema.modality != "text":
+        if view.modality != "text":
             return cls(thin, ())
-        own = languages.languages_of([decode_text(item.features) for item in known[:_SAMPLE]])
-        return cls(thin, tuple(dict.fromkeys([*own, *declared])))
+        own = languages.languages_of([view.text(item) for item in known[:_SAMPLE]])
+        system_prompts = frozenset(text for item in reference for text in view.system_prompts(item))
+        return cls(thin, tuple(dict.fromkeys([*own, *declared])), system_prompts)
+
+    def is_partly_unread(self, view: RowView, item: Item) -> bool:
+        """Return whether a job would train on a part of a well-formed item that no signal judges."""
+        return bool(view.unchecked_columns) or not view.system_prompts(item) <= self.system_prompts
 
 
-def in_random_order(reference: Sequence[Item]) -> list[Item]:
+def in_random_order(view: RowView, reference: Sequence[Item]) -> list[Item]:
     """Return the distinct items sorted by hash. Any part is then a fair sample, whatever the sponsor's order."""
-    return sorted(distinct(reference), key=lambda item: hashlib.sha256(item.features).digest())
+    return sorted(distinct(view, reference), key=lambda item: hashlib.sha256(view.content(item)).digest())

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from hydra_node.chain.contracts.ceilings import Ceilings
-from hydra_node.datasets import items, records
+from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10
@@ -31,21 +31,22 @@ _IMAGE_TOKENS = 65
 _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
 _SECONDS_PER_TEXT_BYTE = 7e-6  # for the costliest characters
+_SECONDS_PER_CELL, _SECONDS_PER_BYTE, _SECONDS_PER_CLASS = 1e-5, 1e-8, 5e-8  # to validate and to decode an item
 _CATEGORY_FEATURES = 64
 _LOADING_SECONDS = 20  # to import torch and to trace the models
 _SMALLER = "lower --items, --max-items, --max-submissions or the size of an item"
 
 
-def payload_limit(schema: ItemSchema, count: int) -> int:
+def payload_limit(view: RowView, count: int) -> int:
     """Return the most bytes that `count` packed or sealed items may take."""
-    return min(count * (items.item_bytes(schema) + 64) + 2**16, items.MAX_PAYLOAD_BYTES)
+    return min(count * (view.item_bytes + items.OVERHEAD_BYTES) + 2**16, items.MAX_PAYLOAD_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
     """A campaign with as many submissions and items as its terms admit. `model_bytes` is keyed by role."""
 
-    schema: ItemSchema
+    view: RowView
     reference_items: int
     max_submissions: int
     max_items: int
@@ -63,13 +64,13 @@ class Capacity:
     @property
     def disk_bytes(self) -> int:
         mean_items = math.ceil(self.submitted_items / max(1, self.max_submissions))
-        return self.max_submissions * payload_limit(self.schema, mean_items) + sum(self.model_bytes.values())
+        return self.max_submissions * payload_limit(self.view, mean_items) + sum(self.model_bytes.values())
 
     @property
     def memory_bytes(self) -> int:
         """The items, their features in several copies, the fitted signals, and the models with quantized copies."""
-        per_row = 2 * items.item_bytes(self.schema) + 12 * self._width + 5000
-        if self.schema.is_picture:
+        per_row = 2 * self.view.item_bytes + 12 * self._width + 5000
+        if self.view.is_picture:
             per_row += _PHOTO_BYTES
         models = _MODEL_COPIES * sum(self.model_bytes.values())
         return self.rows * per_row + 40 * self.reference_items * self._width + models
@@ -77,14 +78,14 @@ class Capacity:
     @property
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
-        text_bytes = self.schema.shape[0]
-        parts = 2 if self.schema.has_replies else 1
+        text_bytes = self.view.text_bytes
+        parts = 2 if self.view.has_replies else 1
         tokens = {
-            "encoder": _IMAGE_TOKENS if self.schema.is_picture else min(parts * MAX_TOKENS, text_bytes),
+            "encoder": _IMAGE_TOKENS if self.view.is_picture else min(parts * MAX_TOKENS, text_bytes),
             "language": 2 * FLUENCY_TOKENS,
         }
         sizes = dict(self.model_bytes)
-        if self.schema.modality == "text" and "encoder" in sizes:
+        if self.view.modality == "text" and "encoder" in sizes:
             sizes["encoder"] = min(sizes["encoder"], _MOST_ENCODER_BYTES)
         return _SECONDS_PER_BYTE_AND_TOKEN * sum(size * tokens[role] for role, size in sizes.items())
 
@@ -92,11 +93,13 @@ class Capacity:
     def compute_seconds(self) -> float:
         """Scoring time on one core. The search for copies compares all pairs of items."""
         known = min(self.reference_items, _LABEL_ITEMS)
-        per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.schema.classes))
-        encoding = _PHOTO_SECONDS if self.schema.is_picture else 3e-6 * self._width
-        per_item = 1e-3 + encoding + per_label + self.model_seconds
-        if self.schema.modality == "text":
-            per_item += _SECONDS_PER_TEXT_BYTE * self.schema.shape[0]
+        per_label = _SECONDS_PER_PRODUCT * known * (known + min(known, self.view.classes))
+        decoding = _SECONDS_PER_CELL * len(self.view.columns) + _SECONDS_PER_BYTE * self.view.item_bytes
+        decoding += _SECONDS_PER_CLASS * sum(len(label.names) for label in with_role(self.view.columns, "label"))
+        encoding = _PHOTO_SECONDS if self.view.is_picture else 3e-6 * self._width
+        per_item = 1e-3 + decoding + encoding + per_label + self.model_seconds
+        if self.view.modality == "text":
+            per_item += _SECONDS_PER_TEXT_BYTE * self.view.text_bytes
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0
@@ -105,14 +108,15 @@ class Capacity:
     @property
     def _width(self) -> int:
         """The most features of an item."""
-        columns = self.schema.typed_columns()
-        if records.is_table(columns):
-            inputs = with_role(columns, "input")
+        if self.view.modality == "audio":
+            return 0  # no encoder reads it
+        if self.view.modality == "tabular":
+            inputs = self.view.content_columns
             return sum(_CATEGORY_FEATURES if each.kind == "category" else math.prod(each.shape) for each in inputs)
-        if self.schema.modality != "text" and not self.model_bytes:
-            return math.prod(self.schema.shape)
+        if self.view.modality != "text" and not self.model_bytes:
+            return math.prod(self.view.image_shape)
         width = 1024 if self.model_bytes else 512
-        return width + 1024 if self.schema.has_replies else width
+        return width + 1024 if self.view.has_replies else width
 
     @property
     def window(self) -> int:
@@ -126,7 +130,7 @@ class Capacity:
         # The scoring report and the dataset's manifest are one block each.
         report = 461 * self.max_submissions + 2 * self.submitted_items
         manifest = 300 * self.max_submissions + 5 * self.submitted_items
-        if max(report, manifest) + 24 * self.schema.classes + 2**16 > MAX_BLOCK_BYTES:
+        if max(report, manifest) + 24 * self.view.classes + 2**16 > MAX_BLOCK_BYTES:
             raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
         if window < self.window:
             raise InvalidTermsError(

@@ -6,8 +6,8 @@ from itertools import chain
 from typing import NamedTuple
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, class_bonuses, find_groups
 
 
@@ -37,50 +37,50 @@ class Coverage(NamedTuple):
         return 100 * self.accepted // self.submitted
 
 
-def distinct(reference: Iterable[Item]) -> list[Item]:
-    """Return the items of a reference set whose features no earlier item has."""
+def distinct(view: RowView, reference: Iterable[Item]) -> list[Item]:
+    """Return the items of a reference set whose content no earlier item has."""
     first: dict[bytes, Item] = {}
     for item in reference:
-        first.setdefault(item.features, item)
+        first.setdefault(view.content(item), item)
     return list(first.values())
 
 
-def count_reference(schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> tuple[int, ...]:
+def count_reference(view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> tuple[int, ...]:
     """Return how many distinct items of a reference set are in each group, by its number."""
-    counts = Counter(chain.from_iterable(find_groups(schema, wants, distinct(reference))))
-    return tuple(counts[number] for number in range(schema.classes + len(wants)))
+    counts = Counter(chain.from_iterable(find_groups(view, wants, distinct(view, reference))))
+    return tuple(counts[number] for number in range(view.classes + len(wants)))
 
 
 def campaign_coverage(policy: CampaignPolicy, scored: Sequence[GroupCounts] = ()) -> list[Coverage]:
     """Describe a campaign's groups by the validators' counts if it was `scored`, and otherwise by the sponsor's."""
     declared = [(number, count, None, None) for number, count in enumerate(policy.reference_counts)]
-    return describe_groups(policy.item_schema, policy.wants, scored or declared)
+    return describe_groups(policy.view, policy.wants, scored or declared)
 
 
 def describe_groups(
-    schema: ItemSchema, wants: Sequence[WantedGroup], counts: Iterable[tuple[int, int, int | None, int | None]]
+    view: RowView, wants: Sequence[WantedGroup], counts: Iterable[tuple[int, int, int | None, int | None]]
 ) -> list[Coverage]:
     """Give names and pay to counts in the form of `GroupCounts`.
 
     Args:
-        schema: The form of the campaign's items.
+        view: The scorer's view of the campaign's items.
         wants: The groups that its sponsor asks for.
         counts: Untrusted counts. Those of unknown groups are left out.
 
     Returns:
         The wanted groups in the sponsor's order, and then the classes, the thinnest first.
     """
-    by_number = {row[0]: row[1:] for row in counts if 0 <= row[0] < schema.classes + len(wants)}
+    by_number = {row[0]: row[1:] for row in counts if 0 <= row[0] < view.classes + len(wants)}
     wanted = [
         Coverage(number, str(want), want.extra_percent, *by_number[number])
-        for number, want in enumerate(wants, schema.classes)
+        for number, want in enumerate(wants, view.classes)
         if number in by_number
     ]
     # A wanted class is listed twice, and its own row must not deny the bonus.
-    bonuses = class_bonuses(wants, schema)
+    bonuses = class_bonuses(wants, view)
     classes = [
         Coverage(number, name, bonuses.get(name, 0), *by_number[number])
-        for number, name in enumerate(schema.class_names or ["all"])
+        for number, name in enumerate(view.class_names or ["all"])
         if number in by_number
     ]
     return wanted + sorted(classes, key=lambda row: row.reference)

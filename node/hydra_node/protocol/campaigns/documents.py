@@ -4,6 +4,7 @@ from hydra_node.chain.bindings.events import CampaignOpened, JobOpened
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms
 from hydra_node.chain.contracts.lifecycle import opening, wrong_kind
 from hydra_node.chain.events.store import EventStore
+from hydra_node.datasets import items
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, MIN_ITEMS, CampaignPolicy, InvalidPolicyError
@@ -37,7 +38,10 @@ def download_policy(
             f"a submission may have only {terms.max_items} items", expected=f"at least {MIN_ITEMS}"
         )
     # A submission above the limit on chain could be committed but not revealed, which burns its bond.
-    return policy.replace(max_items=min(policy.max_items, terms.max_items))
+    max_items = min(policy.max_items, terms.max_items)
+    if policy.sealed:  # every box has the size of the largest item
+        max_items = min(max_items, items.MAX_PAYLOAD_BYTES // (policy.view.item_bytes + items.OVERHEAD_BYTES))
+    return policy.replace(max_items=max_items)
 
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:

@@ -26,7 +26,7 @@ from hydra_node.chain.enums import State
 from hydra_node.chain.events.store import EventStore
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.chain.wallet.signatures import recover_signer
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import sealing
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, locked_entries
 from hydra_node.datasets.errors import KeyMissingError
 from hydra_node.datasets.sealing import Keys
@@ -168,14 +168,14 @@ class KeyExchange:
         await asyncio.to_thread(self._history.refresh)
         locked = await asyncio.to_thread(locked_entries, ipfs, manifest, self.ring.get_keys)
         for entry in locked:
-            await self._unlock_entry(manifest.schema, entry, timeout)
+            await self._unlock_entry(entry, timeout)
         return len(locked)
 
-    async def _unlock_entry(self, schema: items.Schema, entry: ManifestEntry, timeout: float) -> None:
+    async def _unlock_entry(self, entry: ManifestEntry, timeout: float) -> None:
         revealed = self._history.find(Revealed, submission_id=entry.submission)
         if not revealed:
             raise KeyMissingError(f"submission {entry.submission} is not on this chain", remedy="check --deployment")
-        sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload), schema=schema)
+        sealed = sealing.unpack(await asyncio.to_thread(self._host.ipfs.cat, entry.payload))
 
         async def verify(keys: Keys) -> bytes:
             await asyncio.to_thread(sealed.open, keys, entry.accepted)

@@ -9,8 +9,9 @@ import msgspec
 from msgspec import Meta, ValidationError
 
 from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.item_schema import MIN_PICTURE_SIDE, ItemSchema
+from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
 from hydra_node.system.schema import Document
 
@@ -42,10 +43,10 @@ class PinnedModel(Document, frozen=True, kw_only=True):
     size: Annotated[int, Meta(ge=0, le=MAX_MODEL_BYTES)]  # bytes of all files
 
 
-def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
+def check_roles(view: RowView, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
-    unusable = sorted(role for role in roles if role != "encoder" or not schema.is_picture)
-    if unusable and schema.modality != "text":
+    unusable = sorted(role for role in roles if role != "encoder" or not view.is_picture)
+    if unusable and view.modality != "text":
         model = "an encoder" if unusable[0] == "encoder" else f"a {unusable[0]} model"
         raise InvalidPolicyError(
             f"the items cannot be read by {model}",
@@ -56,10 +57,10 @@ def check_roles(schema: ItemSchema, roles: Collection[str]) -> None:
 class CampaignPolicy(Document, frozen=True, kw_only=True):
     """The requirements that contributors submit under and validators score against."""
 
-    version: Literal[1] = 1
+    version: Literal[2] = 2
     title: Annotated[str, Meta(min_length=1, max_length=200)]
     instructions: Annotated[str, Meta(max_length=2000)] = ""  # for contributors; validators do not read them
-    item_schema: ItemSchema
+    columns: tuple[Column, ...]  # of the rows to collect; those with the role "unused" name groups
     reference: str  # CID of the sponsor's clean reference set, packed like a submission
     license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
@@ -74,12 +75,18 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     reference_counts: tuple[Annotated[int, Meta(ge=0, le=items.MAX_ITEMS)], ...] = ()
     sealed: bool = False  # encrypt items; the committee can decrypt all, the sponsor only accepted ones
 
+    @property
+    def view(self) -> RowView:
+        """The scorer's view of the campaign's rows. Keep it for a loop, since it caches what it derives."""
+        return RowView(self.columns)
+
     def _validate(self) -> None:
         try:
-            check_wants(self.wants, self.item_schema)
+            self.view.check()
+            check_wants(self.wants, self.view)
         except HydraError as error:
             raise ValueError(str(error)) from error
-        check_roles(self.item_schema, self.models)
+        check_roles(self.view, self.models)
 
     def wanted_items(self, budget: int) -> int:
         """Return how many ordinary items `budget` wei pay for."""
@@ -101,7 +108,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
 
     @classmethod
     def from_fields(cls, **fields: Any) -> Self:
-        """Build a policy (`item_schema` may be a dict), or raise InvalidPolicyError naming the invalid field."""
+        """Build a policy (sections may be dicts), or raise InvalidPolicyError naming the invalid field."""
         with _translate_errors():
             return cls.from_bytes(cls.from_dict(fields).canonical_bytes())
 

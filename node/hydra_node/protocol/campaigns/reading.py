@@ -1,122 +1,94 @@
-"""Conversion of users' data to a campaign's fixed-shape items."""
+"""Conversion of users' data to a campaign's columns and items."""
 
 import difflib
 import math
-import re
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
 
-import numpy as np
+import msgspec
 from msgspec.structs import replace
-from numpy.typing import NDArray
 
-from hydra_node.datasets import features, items, records, unicode
-from hydra_node.datasets.columns import Column, Row, abbreviate, to_node, with_role
+from hydra_node.datasets import audio, cells, images, items
+from hydra_node.datasets.columns import Column, Kind, Row, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, TooLongError, no_effect
-from hydra_node.datasets.readers import ReadOptions, Report, column_roles
+from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
-from hydra_node.protocol.campaigns.wants import wanted_classes
+from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.wants import wanted_classes, wanted_conditions
 
 BYTES_PER_CHARACTER = 3
 """The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
 MIN_NAME_CHARACTERS = 64
 """Room for the name of a category, however short those of the reference set are."""
-_ITEM_OVERHEAD = 128
-"""Upper bound on the bytes that framing and encryption add to an item."""
-_HEADROOM = 2  # times the longest text of the reference
+MIN_RECORDING_SECONDS = 5
+"""Room for a recording, however short those of the reference set are."""
+_HEADROOM = 2  # times the longest value of the reference
 _SHOWN_ROWS = 10
-_BOUNDARY = re.compile(rb"[\0-\3]+")
+_WRITTEN_KINDS = ("text", "messages", "words", "category")
 
 
-def infer_schema(
+def infer_columns(
     table: Table,
     *,
     text_bytes: int | None = None,
     image_size: int | None = None,
     new_classes: Sequence[str] = (),
     wants: Sequence[str] = (),
-) -> dict[str, Any]:
-    """Return the `ItemSchema` fields for a reference set.
+) -> tuple[Column, ...]:
+    """Return the columns of a campaign with this reference set: those that a job trains on, and those of groups.
 
     Args:
         table: The reference set.
         text_bytes: Maximum length of a text, conversation or category. By default, there is room for twice the
             characters of the longest in its column, whatever their script.
-        image_size: Side to resize images to. The default is their most common size, reduced to 128 pixels.
+        image_size: The most pixels on an image's longer side. The default is their most common size, up to 128.
         new_classes: Classes to collect although the reference has no example of them.
-        wants: The values of `--want`. A class that they ask for is declared too.
+        wants: The values of `--want`. A class that they ask for is declared, and a column that they name is kept.
 
     Raises:
         InvalidDataError: The data is not suitable for a campaign.
     """
-    columns = tuple(table.infer_columns(keep_unused=False).values())
-    inputs = features.encoded_columns(columns)
-    labels = with_role(columns, "label")
-    if labels and labels[0].kind != "category":
-        has_lists = table.profiles[labels[0].name].first.keys() & {"nested", "array"}
-        as_classes = "give each row one class" if has_lists else "pass --label-kind category if these are classes"
-        raise InvalidDataError(
-            f"{table.name}: the label {labels[0].name!r} is of the kind {labels[0].describe()}",
-            expected="one class per item in a campaign",
-            remedy=f"name another --label, {as_classes}, or --drop {labels[0].name}",
-        )
-    if new_classes and not labels:
-        raise no_effect("--new-class", "labels")
-    declared = [*new_classes, *wanted_classes(wants, columns)]
-    labels = [_with_classes(label, declared, table.report) for label in labels]
-    first = inputs[0]
-    if image_size and first.kind != "image":
+    inferred = list(table.infer_columns(keep_unused=False, groups=_group_kinds(table, wants)).values())
+    label = RowView(tuple(inferred)).class_column
+    kinds = {column.kind for column in inferred if column.role not in ("label", "unused")}
+    if new_classes and not label:
+        raise no_effect("--new-class", "labels with one class for each row")
+    if image_size and "image" not in kinds:
         raise no_effect("--image-size", "image files")
-    if text_bytes and not any(column.kind in ("text", "messages", "category") for column in inputs):
+    if text_bytes and kinds.isdisjoint(_WRITTEN_KINDS):
         raise no_effect("--text-bytes", "texts or categories")
-    dtype = features.raw_dtype(inputs)
-    is_text = first.kind in ("text", "messages")
-    if is_text:
-        inputs = [replace(each, shape=(text_bytes or _room(table, each, len(inputs)),)) for each in inputs]
-    elif first.kind == "image" and image_size:
-        inputs = [replace(first, shape=(image_size, image_size, *first.shape[2:]))]
-    if labels and len(labels[0].names) < 2:
-        raise InvalidDataError(
-            f"{table.name} has only one class",
-            remedy=f"add another, declare one with --new-class, or for texts pass --drop {labels[0].name}",
-        )
-    shape = features.feature_shape(inputs, normalize=False)
-    if records.is_table(inputs):
-        inputs = [
-            replace(each, shape=(text_bytes or _room(table, each, len(inputs)),)) if each.kind == "category" else each
-            for each in inputs
-        ]
-        dtype = "u1"
-        shape = (records.size(inputs),)
-    numeric_modality = "image" if dtype == "u1" and len(shape) > 1 else "tabular"
-    return {
-        "modality": "text" if is_text else numeric_modality,
-        "dtype": dtype,
-        "shape": shape,
-        "scale": {"image": 255, "array": first.scale}.get(first.kind, 1),
-        "classes": len(labels[0].names) if labels else 1,
-        "columns": to_node(inputs + labels),
-    }
+
+    columns = []
+    for column in inferred:
+        if column is label:
+            columns.append(_with_classes(table, column, [*new_classes, *wanted_classes(wants, inferred)]))
+        elif column.kind == "image" and image_size:
+            columns.append(replace(column, shape=(image_size, image_size, *column.shape[2:])))
+        elif column.kind in ("image", "array", "number"):
+            columns.append(column)
+        elif column.kind in _WRITTEN_KINDS and column.role != "unused" and text_bytes:
+            columns.append(replace(column, shape=(text_bytes,)))
+        else:
+            columns.append(replace(column, shape=(_limit(table, column, len(inferred)),)))
+    RowView(tuple(columns)).check()
+    return tuple(columns)
 
 
-def to_items(table: Table, schema: ItemSchema) -> list[items.Item]:
-    """Convert a table to items, matching columns and classes by name and resizing images.
+def to_items(table: Table, columns: Sequence[Column]) -> list[items.Item]:
+    """Convert a table to a campaign's items, matching columns and classes by name and shrinking images.
 
-    A row with too long a text or name is reported and left out. Any other fault raises InvalidDataError.
+    A row with too long a text, name or recording is reported and left out. Any other fault raises InvalidDataError.
     """
-    return [item for _, item in located_items(table, schema)]
+    return [item for _, item in located_items(table, columns)]
 
 
-def located_items(table: Table, schema: ItemSchema) -> list[tuple[str, items.Item]]:
+def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, items.Item]]:
     """Like `to_items`, with each item's file and row."""
-    size = items.item_bytes(items.Schema.of(schema))
-    limit = min(items.MAX_ITEMS, items.MAX_PAYLOAD_BYTES // (size + _ITEM_OVERHEAD))
-    if table.count > limit:
-        raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {limit:,} of this size")
-    matched = _match_columns(table, schema.typed_columns())
+    if table.count > items.MAX_ITEMS:
+        raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {items.MAX_ITEMS:,}")
+    matched = _match_columns(table, columns)
     _require_named_columns(table.options, matched)
     table.check_flags(matched)
     table.screen(matched)  # before any note repeats a category's name
@@ -124,66 +96,79 @@ def located_items(table: Table, schema: ItemSchema) -> list[tuple[str, items.Ite
     if extra:
         table.report(f"left out columns that the campaign does not collect: {abbreviate(extra)}")
     gaps = {
-        column.name: _note_categories(table, name, column)
-        for name, column in matched.items()
-        if column.kind == "category" and column.role == "input"
+        column.name: _note_categories(table, name, column) for name, column in matched.items() if cells.is_open(column)
     }
-    columns = tuple(matched.values())
-    found = []
+    found: list[tuple[str, items.Item]] = []
+    total = 0
     too_long = []
     for where, row in table.rows(matched):
         missing = {name: None for name, spellings in gaps.items() if row[name] in spellings}
         try:
-            found.append((where, _to_item(schema, columns, row | missing)))
+            item = _to_item(columns, row | missing)
         except TooLongError as error:
             too_long.append(f"{where}, {error.what}, but the campaign takes {error.expected}")
         except InvalidDataError as error:
             raise InvalidDataError(f"{where}, {error.what}", expected=error.expected, remedy=error.remedy) from error
+        else:
+            total += len(item) + items.OVERHEAD_BYTES
+            if total > items.MAX_PAYLOAD_BYTES:
+                expected = f"at most {len(found):,} of this size"
+                raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=expected)
+            found.append((where, item))
     if too_long and not found:
         raise InvalidDataError(f"every row is too long, such as {too_long[0]}", remedy="shorten them")
     _note_too_long(table, too_long)
     return found
 
 
-def decode_text(encoded: bytes) -> str:
-    """Decode an item's text, with its columns and messages as lines, so that every Python release reads it alike."""
-    return unicode.inert(_BOUNDARY.sub(b"\n", encoded.strip(b"\0\1\2\3")).decode(errors="replace"))
+def _group_kinds(table: Table, wants: Sequence[str]) -> dict[str, Kind]:
+    """Return the columns to collect even if no job trains on them.
 
-
-def table_cells(schema: ItemSchema, found: Sequence[items.Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
-    """Return what the rows of a tabular campaign hold, in the order of its columns.
-
-    Args:
-        schema: A tabular schema, with or without named columns.
-        found: `n` well-formed items.
-
-    Returns:
-        The unscaled numbers (n, p), with arrays flattened and NaN for a gap, and the names of the categories (n, q),
-        with "" for a gap.
+    They hold names, since contributors may name the speakers that the reference numbers, unless a want needs a number.
     """
-    columns = schema.typed_columns()
-    raw = [item.features for item in found]
-    if records.is_table(columns):
-        return records.decode_all(columns, raw)
-    numbers = np.frombuffer(b"".join(raw), items.numpy_dtype(schema)).reshape(len(raw), math.prod(schema.shape))
-    return numbers.astype(np.float32), np.empty((len(raw), 0), dtype=object)
+    kinds: dict[str, Kind] = dict.fromkeys(table.find_groups(), "category")
+    for condition in wanted_conditions(wants):
+        profile = table.profiles.get(condition.subject)
+        if profile is None:
+            continue
+        is_ordered = condition.comparison not in ("=", "!=")
+        if profile.kind == "number" and (is_ordered or not profile.has_groups):
+            kinds[condition.subject] = "number"
+        else:
+            kinds.setdefault(condition.subject, "category")
+    return kinds
 
 
-def _room(table: Table, column: Column, column_count: int) -> int:
-    """Return the bytes that an item reserves for a text or a name, so that the reference's script has no advantage."""
+def _limit(table: Table, column: Column, column_count: int) -> int:
+    """Return the most samples of a recording, or the most bytes of a text, name or list."""
+    if column.kind == "categories":
+        return len(msgspec.json.encode(column.names))
+    if column.kind == "audio":
+        seconds = _HEADROOM * column.shape[0] / audio.SAMPLE_RATE
+        return min(max(math.ceil(seconds), MIN_RECORDING_SECONDS), audio.MAX_SECONDS) * audio.SAMPLE_RATE
     profile = table.profiles[column.name]
-    characters = _HEADROOM * max([1, profile.most_characters, *map(len, column.names)])
+    longest, most_characters = profile.longest, profile.most_characters
+    if column.kind in ("words", "tags") or column.role == "tools":  # a profile does not measure lists
+        lists = (_item_value(column, row[column.name]) for _, row in table.rows({column.name: column}))
+        longest = most_characters = max(len(msgspec.json.encode(each)) for each in lists)
+    characters = _HEADROOM * max([1, most_characters, *map(len, column.names)])
     if column.kind == "category":
         characters = max(characters, MIN_NAME_CHARACTERS)
-    # A huge reference must still fit into one payload.
-    item_limit = min(items.MAX_ITEM_BYTES, items.MAX_PAYLOAD_BYTES // table.count - _ITEM_OVERHEAD)
+    # The reference's script must have no advantage. But validators plan for the limit, also with a huge reference.
+    item_limit = min(items.MAX_ITEM_BYTES // _HEADROOM, items.MAX_PAYLOAD_BYTES // table.count)
     in_any_script = min(BYTES_PER_CHARACTER * characters, item_limit // column_count)
-    return max(in_any_script, characters, _HEADROOM * profile.longest)
+    return max(in_any_script, characters, _HEADROOM * longest)
 
 
-def _with_classes(label: Column, declared: Sequence[str], report: Report) -> Column:
+def _with_classes(table: Table, label: Column, declared: Sequence[str]) -> Column:
     """Append the classes that a label lacks. Each is reported, because it may be a typing error."""
     new = [name for name in dict.fromkeys(map(to_name, declared)) if name not in label.names]
+    if len(label.names) + len(new) < 2:
+        raise InvalidDataError(
+            f"{table.name} has only one class",
+            remedy=f"add another, declare one with --new-class, or for texts pass --drop {label.name}",
+        )
+    report = table.report
     known = {name.casefold(): name for name in label.names}
     for name in new:
         if not 0 < len(name) <= MAX_NAME or name in NULLS:
@@ -217,20 +202,35 @@ def _note_categories(table: Table, name: str, column: Column) -> set[str]:
     return gaps
 
 
-def _to_item(schema: ItemSchema, columns: Sequence[Column], row: Row) -> items.Item:
-    if records.is_table(columns):
-        label = next((row[column.name] for column in with_role(columns, "label")), 0)
-        return items.Item(records.encode(columns, row), label)
-    values, labels = features.to_features(columns, [row], normalize=False)
-    return items.Item(values.astype(items.numpy_dtype(schema)).tobytes(), int(labels[0]))
+def _to_item(columns: Sequence[Column], row: Row) -> items.Item:
+    return items.encode(columns, {column.name: _item_value(column, row.get(column.name)) for column in columns})
 
 
-def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Column]:
+def _item_value(column: Column, value: Any) -> Any:
+    """Convert a value of a `Row` to one of `items.Cells`."""
+    if value is None or cells.is_open(column):
+        return value
+    if isinstance(value, bytes):
+        resize = images.shrink if column.kind == "image" else images.to_pixels  # an array has only one shape
+        return resize(images.decode(value), column.shape)
+    if column.kind == "category":
+        return column.names[value]
+    if column.kind in ("categories", "tags"):
+        return [column.names[index] for index in value]
+    return value
+
+
+def _match_columns(table: Table, columns: Sequence[Column]) -> dict[str, Column]:
     """Return the campaign's columns, keyed by their names in `table`."""
     matched: dict[str, Column] = {}
     per_role = Counter(column.role for column in columns)
     for column in columns:
-        name = column_roles.source_name(table.profiles, table.options, column, alone=per_role[column.role] == 1)
+        may_be_absent = column.role in ("unused", "system", "tools")
+        is_alone = per_role[column.role] == 1
+        name = column_roles.source_name(table.profiles, table.options, column, alone=is_alone)
+        if may_be_absent and (name not in table.profiles or name in matched):
+            table.report(f"{table.name} has no column {column.name!r}, so its items have no value for it")
+            continue
         if name not in table.profiles or name in matched:
             raise InvalidDataError(
                 f"{table.name} has no column {name or column.name!r}",
@@ -243,14 +243,27 @@ def _match_columns(table: Table, columns: tuple[Column, ...]) -> dict[str, Colum
         shape = column.shape
         pixels = column.kind == "image" or (column.dtype == "uint8" and len(shape) > 1 and shape[2:] in ((), (3,)))
         # Image files and pixel arrays are interchangeable.
-        convertible = pixels and not records.is_table(columns) and profile.kind in ("image", "array")
+        convertible = pixels and per_role["input"] == 1 and profile.kind in ("image", "array")
         matched[name] = replace(column, kind=profile.kind, dtype="uint8") if convertible else column
-        resized = sum(count for size, count in profile.sizes.items() if size != shape[:2])
-        if pixels and resized:
-            table.report(f"resized {resized:,} image(s) to the campaign's {shape[1]} x {shape[0]} pixels")
-        if pixels and len(shape) == 2 and profile.counts["color"]:
-            table.report("converted color images to the campaign's grayscale")
+        if pixels:
+            _note_images(table, name, column)
     return matched
+
+
+def _note_images(table: Table, name: str, column: Column) -> None:
+    profile = table.profiles[name]
+    height, width = column.shape[:2]
+    if column.kind == "image":
+        side = max(height, width)
+        changed = sum(count for size, count in profile.sizes.items() if max(size) > side)
+        note = f"shrank {changed:,} image(s) to the campaign's {side} pixels on the longer side"
+    else:
+        changed = sum(count for size, count in profile.sizes.items() if size != (height, width))
+        note = f"resized {changed:,} image(s) to the campaign's {width} x {height} pixels"
+    if changed:
+        table.report(note)
+    if len(column.shape) == 2 and profile.counts["color"]:
+        table.report("converted color images to the campaign's grayscale")
 
 
 def _require_named_columns(options: ReadOptions, matched: dict[str, Column]) -> None:

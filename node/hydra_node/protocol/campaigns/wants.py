@@ -19,11 +19,12 @@ from unicodedata import ucd_3_2_0
 import numpy as np
 from msgspec import Meta, ValidationError
 
-from hydra_node.datasets import dates, items, records, unicode
+from hydra_node.datasets import dates, items, unicode
+from hydra_node.datasets.cells import is_open
 from hydra_node.datasets.columns import Column, DateOrder, abbreviate, with_role
 from hydra_node.datasets.readers import values
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.system.schema import Document
 
 MAX_WANTS, MAX_CONDITIONS = 32, 8
@@ -85,12 +86,12 @@ _TEXT_MEASURES = (_Subject.WORDS, _Subject.MENTIONS)
 _NUMERIC = (_Subject.NUMBER, _Subject.DATE, _Subject.BRIGHTNESS, _Subject.WORDS)
 
 
-def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[WantedGroup, ...]:
+def parse_wants(options: Sequence[str], view: RowView) -> tuple[WantedGroup, ...]:
     """Parse the values of `--want`.
 
     Args:
         options: Each is `[TITLE: ]CONDITION[,CONDITION...][ +PERCENT%]`. A condition with a comma is double-quoted.
-        schema: The form of the campaign's items.
+        view: The scorer's view of the campaign's items.
 
     Returns:
         The groups. One without a percentage pays DEFAULT_EXTRA_PERCENT, or nothing extra if it `is_editable`.
@@ -100,23 +101,28 @@ def parse_wants(options: Sequence[str], schema: ItemSchema) -> tuple[WantedGroup
     """
     if len(options) > MAX_WANTS:
         raise HydraError(f"{len(options)} groups are wanted", expected=f"at most {MAX_WANTS}")
-    return tuple(_parse(option, schema) for option in options)
+    return tuple(_parse(option, view) for option in options)
 
 
 def wanted_classes(options: Sequence[str], columns: Sequence[Column]) -> list[str]:
     """Return the classes that the values of `--want` ask for, known or not. Raises HydraError for a malformed one."""
     subjects = {"class"} - {column.name for column in columns}
     subjects |= {column.name for column in with_role(columns, "label")}
-    conditions = chain.from_iterable(_read(option)[0].conditions for option in options)
+    conditions = wanted_conditions(options)
     named = [each.value for each in conditions if each.subject in subjects and each.comparison == "="]
     return [name for name in named if not _STRAY_SYNTAX.search(name)]
 
 
-def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
+def wanted_conditions(options: Sequence[str]) -> list[Condition]:
+    """Return the conditions in the values of `--want`, before the columns are known. Raises HydraError."""
+    return [condition for option in options for condition in _read(option)[0].conditions]
+
+
+def check_wants(wants: Sequence[WantedGroup], view: RowView) -> None:
     """Raise HydraError or InvalidDataError unless every condition can be tested on a campaign's items."""
-    subjects = _subjects(schema)
-    class_names = schema.class_names
-    columns = {column.name: column for column in schema.typed_columns()}
+    subjects = _subjects(view)
+    class_names = view.class_names
+    columns = {column.name: column for column in view.columns}
     for condition in chain.from_iterable(want.conditions for want in wants):
         subject = subjects.get(condition.subject)
         invalid = f"invalid condition {str(condition)!r}"
@@ -128,7 +134,7 @@ def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
             raise HydraError(invalid, expected="= or !=, since it is not about a number")
         elif subject is _Subject.CATEGORY:
             column = columns[condition.subject]
-            records.encode_name(column, condition.value)
+            items.encode([column], {column.name: condition.value})
             if condition.value not in column.names and _STRAY_SYNTAX.search(condition.value):
                 raise HydraError(invalid, expected="a single =, commas between conditions, and + before a rate")
         elif subject is _Subject.CLASS and condition.value not in class_names:
@@ -139,15 +145,15 @@ def check_wants(wants: Sequence[WantedGroup], schema: ItemSchema) -> None:
             raise HydraError(invalid, expected="a word or phrase")
 
 
-def is_editable(want: WantedGroup, schema: ItemSchema) -> bool:
+def is_editable(want: WantedGroup, view: RowView) -> bool:
     """Return whether an item could join the group by being darkened, cut short, padded or the like."""
-    subjects = _subjects(schema)
+    subjects = _subjects(view)
     return any(subjects[condition.subject] in _PHOTO_MEASURES + _TEXT_MEASURES for condition in want.conditions)
 
 
-def class_bonuses(wants: Sequence[WantedGroup], schema: ItemSchema) -> dict[str, int]:
+def class_bonuses(wants: Sequence[WantedGroup], view: RowView) -> dict[str, int]:
     """Return the highest extra percentage of each class that a wanted group names, without any further condition."""
-    subjects = _subjects(schema)
+    subjects = _subjects(view)
     bonuses = {}
     for want in sorted(wants, key=lambda each: each.extra_percent):
         first, *others = want.conditions
@@ -156,39 +162,36 @@ def class_bonuses(wants: Sequence[WantedGroup], schema: ItemSchema) -> dict[str,
     return bonuses
 
 
-def find_groups(schema: ItemSchema, wants: Sequence[WantedGroup], found: Sequence[items.Item]) -> Iterator[list[int]]:
+def find_groups(view: RowView, wants: Sequence[WantedGroup], found: Sequence[items.Item]) -> Iterator[list[int]]:
     """Yield the groups of each item.
 
     Args:
-        schema: The form of the campaign's items.
+        view: The scorer's view of the campaign's items.
         wants: Groups that passed `check_wants`.
-        found: Untrusted items. One with a wrong size or label is in no group.
+        found: Well-formed items.
 
     Yields:
-        Group numbers. Every class is a group, numbered by its label, and `wants[i]` is `schema.classes + i`.
+        Group numbers. Every class is a group, numbered by its label, and `wants[i]` is `view.classes + i`.
     """
-    subjects = _subjects(schema)
-    columns = schema.typed_columns()
-    class_names = schema.class_names
+    subjects = _subjects(view)
+    class_names = view.class_names
     class_subjects = [name for name, subject in subjects.items() if subject is _Subject.CLASS]
     for item in found:
-        if len(item.features) != items.item_bytes(schema) or not 0 <= item.label < schema.classes:
-            yield []
-            continue
-        facts = _measure(schema, columns, item.features) if wants else {}
+        label = view.label(item)
+        facts = _measure(view, item) if wants else {}
         for name in class_subjects:
-            facts[name] = class_names[item.label]
-        groups = [item.label]
-        for number, want in enumerate(wants, schema.classes):
+            facts[name] = class_names[label]
+        groups = [label]
+        for number, want in enumerate(wants, view.classes):
             if all(_holds(each, subjects[each.subject], facts[each.subject]) for each in want.conditions):
                 groups.append(number)
         yield groups
 
 
-def _parse(option: str, schema: ItemSchema) -> WantedGroup:
+def _parse(option: str, view: RowView) -> WantedGroup:
     want, has_rate = _read(option)
-    check_wants([want], schema)
-    if has_rate or is_editable(want, schema):
+    check_wants([want], view)
+    if has_rate or is_editable(want, view):
         return want
     return want.replace(extra_percent=DEFAULT_EXTRA_PERCENT)
 
@@ -215,35 +218,32 @@ def _read(option: str) -> tuple[WantedGroup, bool]:
     return want, bool(parts["extra"])
 
 
-def _subjects(schema: ItemSchema) -> dict[str, _Subject]:
+def _subjects(view: RowView) -> dict[str, _Subject]:
     """Return what conditions may name. A column hides a measure of the same name."""
-    columns = schema.typed_columns()
     subjects = {}
-    if schema.modality == "text":
+    if view.modality == "text":
         subjects = {subject.value: subject for subject in _TEXT_MEASURES}
-    elif _is_photo(schema):
+    elif view.is_picture:
         subjects = {subject.value: subject for subject in _PHOTO_MEASURES}
-    for column in with_role(columns, "label"):
-        subjects |= {"class": _Subject.CLASS, column.name: _Subject.CLASS}
-    cells = [column for column in with_role(columns, "input") if column.kind in ("number", "category")]
+    if view.class_column:
+        subjects |= {"class": _Subject.CLASS, view.class_column.name: _Subject.CLASS}
+    cells = [column for column in view.columns if column.kind == "number" or is_open(column)]
     return subjects | {column.name: _Subject.DATE if column.date else _Subject(column.kind) for column in cells}
 
 
-def _is_photo(schema: ItemSchema) -> bool:
-    return schema.is_picture and schema.dtype == "u1"
-
-
-def _measure(schema: ItemSchema, columns: Sequence[Column], features: bytes) -> dict[str, Any]:
-    """Return an item's cells or measures by name."""
-    if schema.modality == "text":
-        spaced = re.sub(rb"[\0-\3]+", b" ", features)  # padding, and the marks of a conversation's roles
-        text = spaced.decode(errors="replace")
-        return {"words": len(unicode.words(text)), "mentions": _searchable(text)}
-    if _is_photo(schema):
-        pixels = np.frombuffer(features, np.uint8).astype(np.int64).reshape(schema.shape[0] * schema.shape[1], -1)
+def _measure(view: RowView, item: items.Item) -> dict[str, Any]:
+    """Return an item's measures, numbers and categories by name."""
+    values = view.cells(item)
+    facts: dict[str, Any] = {}
+    if view.modality == "text":
+        text = view.text(item)
+        facts = {"words": len(unicode.words(text)), "mentions": _searchable(text)}
+    elif view.is_picture:
+        image = view.pixels(item)
+        pixels = image.astype(np.int64).reshape(image.shape[0] * image.shape[1], -1)
         is_gray = np.ptp(pixels, axis=1).sum() <= _GRAY_SPREAD * len(pixels)
-        return {"brightness": int(pixels.sum()) // pixels.size, "grayscale": "yes" if is_gray else "no"}
-    return records.decode(columns, features) if records.is_table(columns) else {}
+        facts = {"brightness": int(pixels.sum()) // pixels.size, "grayscale": "yes" if is_gray else "no"}
+    return facts | {each.name: values[each.name] for each in view.columns if each.kind in ("number", "category")}
 
 
 def _holds(condition: Condition, subject: _Subject, fact: Any) -> bool:
@@ -264,11 +264,11 @@ def _bound(subject: _Subject, text: str) -> float:
 
 @lru_cache(MAX_WANTS * MAX_CONDITIONS)
 def _number(text: str) -> float:
-    """Return a number rounded as cells are, so that `dose=0.1` finds its rows."""
+    """Return a number as the readers parse it."""
     _, number = values.parse(text)
     if number is None or "," in text or abs(number) > float(np.finfo(np.float32).max):
         raise HydraError(f"a condition compares a number with {text!r}", expected="a number such as 65 or 0.5")
-    return float(np.float32(number))
+    return number
 
 
 def _day(text: str) -> int:

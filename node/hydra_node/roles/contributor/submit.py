@@ -29,6 +29,7 @@ from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items, merkle, sealing
+from hydra_node.datasets.columns import Column
 from hydra_node.errors import HydraError
 from hydra_node.events import (
     BondSettled,
@@ -79,6 +80,7 @@ class PreparedSubmission:
     item_count: int
     license_hash: bytes
     consent_hash: bytes
+    columns: tuple[Column, ...] = ()
     sealed: bool = False
     admission: Admission | None = None
 
@@ -87,8 +89,7 @@ class PreparedSubmission:
 
     def encrypt(self, keys: sealing.Keys) -> bytes:
         """Return the payload for a sealed campaign. The same keys give the same bytes."""
-        plain = items.unpack(self.payload)
-        return sealing.seal(plain.schema, plain.items, keys)
+        return sealing.seal(self.columns, items.unpack(self.payload), keys)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +112,6 @@ class Opening:
 
 def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str) -> PreparedSubmission:
     """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
-    schema = items.Schema.of(policy.item_schema)
     if len(found) > policy.max_items:
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
     if len(found) < MIN_ITEMS:
@@ -120,13 +120,15 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
             expected=f"at least {MIN_ITEMS} valid items (20 or more recommended)",
             remedy="collect more items and submit them together",
         )
+    items.check(policy.columns, found)
     hashes = [items.item_hash(item) for item in found]
     return PreparedSubmission(
-        payload=items.pack(schema, found),
+        payload=items.pack(found),
         items_root=merkle.root(hashes),
         item_count=len(found),
         license_hash=hashlib.sha256(policy.license.encode()).digest(),
         consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
+        columns=policy.columns,
         sealed=policy.sealed,
     )
 

@@ -13,7 +13,7 @@ from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.campaign_manifest import Manifest, save
-from hydra_node.datasets.items import Item, Schema
+from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import open_table
@@ -26,8 +26,9 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import decode_text, to_items
+from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, redemption_message
@@ -59,9 +60,9 @@ def submit(
         async with node.guest(client) as host:
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             policy = await submitter.policy()
-            found = await asyncio.to_thread(to_items, table, policy.item_schema)
+            found = await asyncio.to_thread(to_items, table, policy.columns)
             prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
-            await asyncio.to_thread(warn_of_languages, session.note, table.name, found, policy.languages)
+            await asyncio.to_thread(warn_of_languages, session.note, table.name, policy.view, found, policy.languages)
             return policy, prepared, await submitter.is_committed(prepared)
 
     async def contribute(report: Listener) -> int:
@@ -153,11 +154,13 @@ def _question(client: ChainClient, campaign: int, policy: CampaignPolicy, items:
     )
 
 
-def warn_of_languages(note: Callable[[str], None], name: str, found: Sequence[Item], accepted: Sequence[str]) -> None:
+def warn_of_languages(
+    note: Callable[[str], None], name: str, view: RowView, found: Sequence[Item], accepted: Sequence[str]
+) -> None:
     """Warn a contributor of texts in other languages than a campaign's, which has none unless it collects texts."""
     if not accepted:
         return
-    others = others_among([decode_text(item.features) for item in found], accepted)
+    others = others_among([view.text(item) for item in found], accepted)
     if others:
         note(
             f"WARNING: {len(others):,} of the {len(found):,} texts in {name} seem to be in another language, such as "
@@ -193,10 +196,8 @@ def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
     policy = download_policy(ipfs, *policy_source(client.history, revealed.job_id))
     scores = download_scores(ipfs, result.evidence_cid)
     entry = manifest_entry(scores.of(number), revealed)
-    schema, columns = Schema.of(policy.item_schema), policy.item_schema.typed_columns()
     manifest = Manifest(
-        schema=schema,
-        columns=columns,
+        columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
         rule=scores.rule,

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from typer.core import TyperOption
 from typer.testing import CliRunner
 
@@ -16,7 +17,6 @@ from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema
 from hydra_validator.cli import app as validator
 from tests.support.submissions import read_items

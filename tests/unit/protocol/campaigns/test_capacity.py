@@ -4,12 +4,12 @@ import time
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.scorer import Scorer

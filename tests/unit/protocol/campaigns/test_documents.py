@@ -8,13 +8,13 @@ from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from tests.support.submissions import prepare

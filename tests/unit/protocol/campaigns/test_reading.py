@@ -6,13 +6,13 @@ import json
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import ExifTags, Image
 
 from hydra_node.datasets import campaign_manifest, exporting, features, images, items, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, table_cells
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 from tests.support.submissions import read_items

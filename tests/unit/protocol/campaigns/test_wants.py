@@ -1,13 +1,13 @@
 """A wanted group has the members and the pay that its sponsor meant."""
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import describe_groups
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.campaigns.reference import note_wants

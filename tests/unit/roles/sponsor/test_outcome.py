@@ -2,11 +2,11 @@
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import infer_schema, to_items
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording

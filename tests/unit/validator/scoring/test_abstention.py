@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns import languages
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring.coherence import word_salad

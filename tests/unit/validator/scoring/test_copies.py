@@ -6,10 +6,10 @@ from string import ascii_lowercase
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import Image
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
 from tests.support.validator.digits_campaign import digits
 

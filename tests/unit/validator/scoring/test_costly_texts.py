@@ -5,11 +5,11 @@ import unicodedata
 from collections.abc import Callable
 
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import personal_data, records, unicode
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import NO_MODELS

@@ -11,13 +11,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import Image
 
 from hydra_node.datasets import records
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report

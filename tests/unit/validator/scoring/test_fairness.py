@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from harness import data, shifts
 from harness.campaign_trial import Trial, load_models
@@ -18,7 +19,6 @@ from harness.lots import Corpus
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models import catalog

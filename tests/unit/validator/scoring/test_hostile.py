@@ -6,9 +6,9 @@ import functools
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import (
     CampaignScore,
     InvalidReferenceError,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from sklearn.datasets import load_breast_cancer, load_digits, load_wine
 from sklearn.metrics import roc_auc_score
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker

@@ -16,13 +16,13 @@ from typing import Any
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import MalformedNodeError, StorageError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.system.sandbox.confinement import NOTHING

@@ -8,10 +8,10 @@ import time
 
 import numpy as np
 import pytest
+from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.capacity import Capacity
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.data import require_data
 

@@ -6,7 +6,7 @@ There is one module for each modality. Of `scoring`, they import only `rows` and
 from collections.abc import Sequence
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
@@ -17,17 +17,19 @@ __all__ = ["Encoder", "fit_encoder"]
 Encoder = ImageEncoder | TableEncoder | TextEncoder
 
 
-def fit_encoder(schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> Encoder:
-    """Return the encoder of one campaign.
+def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Encoder | None:
+    """Return the encoder of one campaign, or None if there is none for its modality.
 
     Args:
-        schema: The format of the campaign's items.
-        models: The campaign's pretrained models, which must suit the schema's modality.
+        view: The scorer's view of the campaign's items.
+        models: The campaign's pretrained models, which must suit the view's modality.
         reference: The well-formed reference set, from which the scale of columns and pixels is learned.
         seed: Selects the part of long texts that the language model reads.
     """
-    if schema.modality == "text":
-        return TextEncoder.fit(schema, models, reference, seed)
-    if schema.modality == "image":
-        return ImageEncoder.fit(schema, models, reference)
-    return TableEncoder.fit(schema, reference)
+    if view.modality == "audio":
+        return None
+    if view.modality == "text":
+        return TextEncoder.fit(view, models, reference, seed)
+    if view.modality == "image":
+        return ImageEncoder.fit(view, models, reference)
+    return TableEncoder.fit(view, reference)

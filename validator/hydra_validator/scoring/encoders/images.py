@@ -7,8 +7,8 @@ from typing import Any, Self
 import numpy as np
 from PIL import Image, ImageOps
 
-from hydra_node.datasets.items import Item, numpy_dtype
-from hydra_node.protocol.campaigns.item_schema import MIN_PICTURE_SIDE, ItemSchema
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
@@ -20,37 +20,36 @@ _THUMBNAIL_SIDE = 12
 class ImageEncoder:
     """Encodes the images of one campaign. Without a model, their pixels stand in for their meaning."""
 
-    schema: ItemSchema
+    view: RowView
     models: Models
     white: float
 
     @classmethod
-    def fit(cls, schema: ItemSchema, models: Models, reference: Sequence[Item]) -> Self:
+    def fit(cls, view: RowView, models: Models, reference: Sequence[Item]) -> Self:
         """Learn the level of white from the reference, since arrays do not say what their range is."""
-        if schema.is_picture and schema.dtype == "u1":
-            return cls(schema, models, 255)
-        brightest = max(np.abs(np.frombuffer(item.features, numpy_dtype(schema))).max() for item in reference)
-        return cls(schema, models, float(brightest) or 1.0)
+        if view.is_picture:
+            return cls(view, models, 255)
+        brightest = max(view.pixels(item).max() for item in reference)
+        return cls(view, models, float(brightest) or 1.0)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
-        if not self.schema.is_picture:
+        if not self.view.is_picture:
             pixels = to_features(np.array([self._levels(item) for item in items]) * LIMIT)
-            rows = Rows.of(items, pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
+            rows = Rows.of(self.view.labels(items), pixels, pixels, [hash_cells(row) for row in pixels.tolist()])
             return replace(rows, absurd=pixels.min(axis=1) == pixels.max(axis=1))
         photos = [self._photo(item) for item in items]
         thumbnails = _pixels([photo.resize((_THUMBNAIL_SIDE, _THUMBNAIL_SIDE)) for photo in photos])
         content = [alignment.prepare(photo) for photo in photos]
         texture = np.array([(_sharpness(photo), _grain(photo)) for photo in photos])
-        rows = Rows.of(items, self._embed(photos), thumbnails, content)
+        rows = Rows.of(self.view.labels(items), self._embed(photos), thumbnails, content)
         return replace(rows, texture=texture, signature=rows.features)
 
     def _levels(self, item: Item) -> Values:
-        return np.frombuffer(item.features, numpy_dtype(self.schema)).astype(np.float64) / self.white
+        return self.view.pixels(item).ravel().astype(np.float64) / self.white
 
     def _photo(self, item: Item) -> Image.Image:
-        pixels = np.rint(self._levels(item) * 255).clip(0, 255).astype(np.uint8)
-        return ImageOps.autocontrast(Image.fromarray(pixels.reshape(self.schema.shape)), preserve_tone=True)
+        return ImageOps.autocontrast(Image.fromarray(self.view.pixels(item)), preserve_tone=True)
 
     def _embed(self, photos: Sequence[Image.Image]) -> Features:
         model: Any = self.models.encoder

@@ -11,8 +11,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import unicode
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
-from hydra_node.protocol.campaigns.reading import table_cells
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring.rows import LIMIT, Features, Rows, Values, hash_cells, to_features
 
 _PLACES = 1 << 20  # in a column's range, when its deviation is measured
@@ -29,7 +28,7 @@ class TableEncoder:
     """Encodes the rows of one campaign.
 
     Attributes:
-        schema: The format of the campaign's rows.
+        view: The scorer's view of the campaign's rows.
         center: The mean (p,) of each number in the reference, which also fills gaps.
         span: The deviation (p,) that becomes `LIMIT`. It is the geometric mean of the column's range and five standard
             deviations: the range alone lets one extreme value flatten all others, and the deviation alone lets a rare
@@ -37,23 +36,23 @@ class TableEncoder:
         categories: The most common names in each column of categories. All others share one further feature.
     """
 
-    schema: ItemSchema
+    view: RowView
     center: Values
     span: Values
     categories: list[list[str]]
 
     @classmethod
-    def fit(cls, schema: ItemSchema, reference: Sequence[Item]) -> Self:
+    def fit(cls, view: RowView, reference: Sequence[Item]) -> Self:
         """Learn the scales and the categories from a reference set."""
-        numbers, names = _cells(schema, reference)
+        numbers, names = _cells(view, reference)
         scales = np.array([_scale(column[~np.isnan(column)].astype(np.float64)) for column in numbers.T])
         center, span = scales.reshape(-1, 2).T
         categories = [[name for name, _ in Counter(column).most_common(_MAX_CATEGORIES)] for column in names.T]
-        return cls(schema, center, span, categories)
+        return cls(view, center, span, categories)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
-        numbers, names = _cells(self.schema, items)
+        numbers, names = _cells(self.view, items)
         deviations = self._deviations(numbers)
         parts, levels = [deviations * LIMIT], []
         unknown = np.zeros(names.shape, np.bool_)
@@ -72,7 +71,7 @@ class TableEncoder:
         cells[gaps] = None
         content = [hash_cells(row) for row in cells]
 
-        rows = Rows.of(items, features, features, content)
+        rows = Rows.of(self.view.labels(items), features, features, content)
         farthest = np.abs(deviations).max(axis=1, initial=0)
         is_invented = novel.sum(axis=1) > max(_NOVEL_CELLS, cells.shape[1] // 2)
         rows.absurd[is_invented | (farthest > _ABSURD)] = True
@@ -86,9 +85,9 @@ class TableEncoder:
         return np.where(varies, deviations, np.sign(deviations) * 2 * _INDICATOR / LIMIT)
 
 
-def _cells(schema: ItemSchema, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
+def _cells(view: RowView, items: Sequence[Item]) -> tuple[NDArray[np.float32], NDArray[np.object_]]:
     """Return the numbers and the folded names of rows, so that "FEMALE" is no new category."""
-    numbers, names = table_cells(schema, items)
+    numbers, names = view.table(items)
     return numbers, np.vectorize(functools.cache(unicode.fold), otypes=[object])(names)
 
 

@@ -15,12 +15,9 @@ from numpy.typing import NDArray
 from sklearn.feature_extraction.text import HashingVectorizer
 
 from hydra_node.datasets import unicode
-from hydra_node.datasets.columns import Column
-from hydra_node.datasets.features import ROLE_MARKS, split
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS
-from hydra_node.protocol.campaigns.reading import decode_text
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.rows import Features, Rows, Values, hash_tokens, to_features
 
@@ -36,7 +33,6 @@ _SYMBOLS, _LETTERS = re.compile(r"[\W_]+"), re.compile(r"[^\W\d_]+")
 _UNSPACED_LETTERS = re.compile(r"([\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff]+)")  # Thai, Lao, Myanmar and Khmer
 _RUN = 4  # of those letters, which stands for a word
 _HASHED_AT_ONCE = 16  # texts, since hashing takes many times their size in memory
-_SYSTEM, _ASSISTANT = (re.compile(ROLE_MARKS[role].encode() + rb"[^\0-\3]*") for role in ("system", "assistant"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,33 +40,33 @@ class TextEncoder:
     """Encodes the texts of one campaign.
 
     Attributes:
-        schema: The format of the campaign's texts.
+        view: The scorer's view of the campaign's texts.
         models: The campaign's pretrained models.
         seed: Selects the words of a long text that the language model reads.
-        counted: The reference items whose words `pairs` counts.
+        counted: The contents of the reference items whose words `pairs` counts.
         pairs: In how many of them one word follows another. It is the language model for languages that have no other.
     """
 
-    schema: ItemSchema
+    view: RowView
     models: Models
     seed: int
     counted: frozenset[bytes]
     pairs: Counter[tuple[str, str]]
 
     @classmethod
-    def fit(cls, schema: ItemSchema, models: Models, reference: Sequence[Item], seed: int) -> Self:
+    def fit(cls, view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Self:
         """Count the pairs of words in a reference, which is in random order."""
-        counted = frozenset(item.features for item in reference[:_COUNTED_TEXTS])
-        pairs = Counter(pair for each in counted for pair in _word_pairs(_without_system_prompts(schema, each)))
-        return cls(schema, models, seed, counted, pairs)
+        counted = reference[:_COUNTED_TEXTS]
+        pairs = Counter(pair for each in counted for pair in _word_pairs(view, each))
+        return cls(view, models, seed, frozenset(map(view.content, counted)), pairs)
 
     def encode(self, items: Sequence[Item]) -> Rows:
         """Encode at least one item. Each row is independent of the others."""
         parts = self._parts(items)
-        texts = [_fold(" ".join(each), self.schema.shape[0]) for each in parts]
+        texts = [_fold(" ".join(each), self.view.text_bytes) for each in parts]
         words = [_words(text) for text in texts]
         spelling = hash_characters([" ".join(each) for each in words])
-        rows = Rows.of(items, self._embed(parts), spelling, [_hash_words(each) for each in words])
+        rows = Rows.of(self.view.labels(items), self._embed(parts), spelling, [_hash_words(each) for each in words])
         if self.models.language is None:
             return rows
         pair_gains = [self._read_pairs(item) for item in items]
@@ -78,18 +74,17 @@ class TextEncoder:
 
     def _read_pairs(self, item: Item) -> int:
         """Return how many more of an item's pairs of words occur in other reference items forward than backward."""
-        pairs = _word_pairs(_without_system_prompts(self.schema, item.features))
-        own = Counter(pairs if item.features in self.counted else ())
+        pairs = _word_pairs(self.view, item)
+        own = Counter(pairs if self.view.content(item) in self.counted else ())
         forward = sum(self.pairs[pair] > own[pair] for pair in pairs)
         backward = sum(self.pairs[second, first] > own[second, first] for first, second in pairs)
         return forward - backward
 
     def _parts(self, items: Sequence[Item]) -> list[list[str]]:
         """Return each item's text, or its prompt and its reply."""
-        if not self.schema.has_replies:
-            return [[_normalize(decode_text(item.features))] for item in items]
-        columns = self.schema.typed_columns()
-        return [[_normalize(text) for text in split_reply(columns, item.features)] for item in items]
+        if not self.view.has_replies:
+            return [[_normalize(self.view.text(item))] for item in items]
+        return [[_normalize(text) for text in self.view.prompt_and_reply(item)] for item in items]
 
     def _embed(self, parts: Sequence[Sequence[str]]) -> Features:
         model: Any = self.models.encoder
@@ -136,23 +131,6 @@ def hash_characters(texts: Sequence[str]) -> Features:
     return to_features(np.sign(counts) * np.sqrt(np.abs(counts)) / np.maximum(length, 1) * _TEXT_LENGTH)
 
 
-def split_reply(columns: Sequence[Column], encoded: bytes) -> tuple[str, str]:
-    """Return the prompt and the reply of an item: the reply is the assistant's messages, or the last column."""
-    *parts, (column, last) = ((each, part.tobytes()) for each, part in split(columns, np.frombuffer(encoded, np.uint8)))
-    prompt = b"\0".join(part for each, part in parts if each.role != "system")
-    if column.kind == "messages":
-        prompt, last = prompt + _ASSISTANT.sub(b"", last), b"".join(_ASSISTANT.findall(last))
-    return decode_text(_SYSTEM.sub(b"", prompt)), decode_text(last)
-
-
-def _without_system_prompts(schema: ItemSchema, encoded: bytes) -> bytes:
-    """Only an item's first words are counted, so a fluent system prompt would hide any nonsense after it."""
-    if not schema.has_replies:
-        return encoded
-    parts = split(schema.typed_columns(), np.frombuffer(encoded, np.uint8))
-    return _SYSTEM.sub(b"", b"".join(part.tobytes() for column, part in parts if column.role != "system"))
-
-
 def _normalize(text: str) -> str:
     return " ".join(_PUNCTUATION.sub("", text.lower()).split())
 
@@ -174,8 +152,8 @@ def _words(folded: str) -> list[str]:
     return words or folded.split() or [folded]
 
 
-def _word_pairs(encoded: bytes) -> set[tuple[str, str]]:
-    return set(itertools.pairwise(_words(_fold(decode_text(encoded), len(encoded)))[:_COUNTED_WORDS]))
+def _word_pairs(view: RowView, item: Item) -> set[tuple[str, str]]:
+    return set(itertools.pairwise(_words(_fold(view.text(item), view.text_bytes))[:_COUNTED_WORDS]))
 
 
 def _hash_words(words: Sequence[str]) -> NDArray[np.uint32]:

@@ -6,6 +6,8 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
+import numpy as np
+
 from hydra_node.chain.bindings.structs import CampaignTerms
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
@@ -16,7 +18,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy, PinnedModel
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
@@ -55,7 +57,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         policy = CampaignPolicy.from_fields(
             title=request.title,
             instructions=request.instructions,
-            item_schema=infer_schema(
+            columns=infer_columns(
                 table,
                 text_bytes=request.text_bytes,
                 image_size=request.image_size,
@@ -69,10 +71,10 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             max_items=request.max_items or items.MAX_ITEMS,
             sealed=request.sealed,
         )
-        schema = policy.item_schema
-        examples = to_items(table, schema)
-    packed = items.pack(schema, examples)
-    wants = parse_wants(request.wants, schema)
+        view = policy.view
+        examples = to_items(table, policy.columns)
+    packed = items.pack(examples)
+    wants = parse_wants(request.wants, view)
     client = session.signer
     key = request_key(request, client.currency, "reference", "encoder", "language_model", reference=source)
     resumed = resume_opening(session, key)
@@ -81,19 +83,19 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         session.run(partial(resume, session, number=resumed, wait=wait))
         return resumed
 
-    declared = names.declared_languages(session, request.reference, schema, request.languages)
-    languages = reference.note_unchecked(session.note, schema, examples, declared).languages
-    models = reference.locate_models(schema, request.encoder, request.language_model, session.note, languages)
+    declared = names.declared_languages(session, request.reference, view, request.languages)
+    languages = reference.note_unchecked(session.note, view, examples, declared).languages
+    models = reference.locate_models(view, request.encoder, request.language_model, session.note, languages)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
-    empty = Capacity(schema, len(examples), request.max_submissions, request.max_items or 0, sizes)
+    empty = Capacity(view, len(examples), request.max_submissions, request.max_items or 0, sizes)
     offer, terms, price = quote_campaign(client, request, empty)
     decided = {
         "max_items": terms.max_items,
         "price_wei": price,
         "wants": wants,
         "languages": languages,
-        "reference_counts": count_reference(schema, wants, examples),
+        "reference_counts": count_reference(view, wants, examples),
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
     _note_reference(session, policy, examples)
@@ -172,7 +174,7 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
     reveal_seconds = request.reveal_seconds or default_reveal_seconds(client, request.commit_seconds)
     offer = Offer(reward, fee, request.commit_seconds + reveal_seconds, window)
     price = max(1, (reward - fee) // wanted)
-    fee_items = TABLE_FEE_ITEMS if empty.schema.modality == "tabular" else FEE_ITEMS
+    fee_items = TABLE_FEE_ITEMS if empty.view.modality == "tabular" else FEE_ITEMS
     stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)
     terms = CampaignTerms(
         reveal_seconds=reveal_seconds,
@@ -181,7 +183,7 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
         bond=bond,
         max_total_items=capacity.max_total_items,
         stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
-        invited_only=request.invited_only,
+        invited_only=bool(empty.view.unchecked_columns) if request.invited_only is None else request.invited_only,
     )
     capacity.check(window)
     capacity.check_ceilings(client.ceilings)
@@ -192,11 +194,14 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
 
 def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence[Item]) -> None:
     """Tell the sponsor what is weak about its reference set."""
-    reference.note_duplicates(session.note, examples)
-    reference.check_size(session.note, examples)
-    reference.note_wants(session.note, policy.item_schema, policy.wants, examples)
-    reference.note_blind_spots(session.note, policy.item_schema)
-    reference.warn_of_pixel_scale(session.report, items.to_arrays(policy.item_schema, examples[:256])[0])
+    reference.note_duplicates(session.note, policy.view, examples)
+    reference.check_size(session.note, policy.view, examples)
+    reference.note_wants(session.note, policy.view, policy.wants, examples)
+    reference.note_blind_spots(session.note, policy.view)
+    first, *others = policy.view.content_columns
+    if first.kind == "array" and not others:
+        arrays = np.array([policy.view.cells(item)[first.name] for item in examples[:256]])
+        reference.warn_of_pixel_scale(session.report, arrays / first.scale)
 
 
 def seconds_until_pay(client: ChainClient, offer: Offer, terms: CampaignTerms) -> int:
@@ -213,7 +218,9 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"capacity: {terms.max_total_items:,} items in {terms.max_submissions} submissions of up to {terms.max_items:,}"
     )
     session.note(f"price: {amount(price)} an item, for {(offer.reward - offer.validator_fee) // price:,} items")
-    if not terms.invited_only:
+    if terms.invited_only:
+        session.note("only invited people can contribute (see: hydra-node campaign invite); --open admits anybody")
+    else:
         session.note(f"an uninvited contributor pays {amount(terms.stranger_fee)} a submission, and earns no bonus")
     session.note(
         f"it is open for {format_wait(offer.duration - terms.reveal_seconds)}; the pay and your dataset follow within "

@@ -8,7 +8,7 @@ from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards import RewardTree
 from hydra_node.chain.rpc.clock import chain_time
-from hydra_node.datasets import campaign_manifest, items
+from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import (
     MAX_GROUP_NAME,
     KeyLookup,
@@ -155,7 +155,7 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
         await exchange.unlock(manifest, KEY_TIMEOUT)
     # Loading fetches every payload, so this node can provide the entire dataset.
     for entry in manifest.entries:
-        await asyncio.to_thread(load_entry, host.ipfs, manifest.schema, entry, get_keys)
+        await asyncio.to_thread(load_entry, host.ipfs, manifest.columns, entry, get_keys)
     return await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
 
 
@@ -191,12 +191,10 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
     )
     if not entries:
         raise _failure(client, campaign, "nothing was accepted")
-    schema = items.Schema.of(policy.item_schema)
     reference = Cid.parse(policy.reference)
     return Manifest(
-        schema=schema,
-        reference=Reference(reference, len(load_reference(host.ipfs, schema, reference))),
-        columns=policy.item_schema.typed_columns(),
+        reference=Reference(reference, len(load_reference(host.ipfs, policy.columns, reference))),
+        columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
         rule=scores.rule,

@@ -10,8 +10,8 @@ from hydra_node.chain.contracts.lifecycle import current_phase
 from hydra_node.chain.enums import Kind
 from hydra_node.datasets.readers.frames import Frame, InMemoryData, is_in_memory, to_frame
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.participant.campaign_status import campaign_status
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns.follow import resume
@@ -77,13 +77,13 @@ def resolve(session: Session, source: Source) -> str | Frame:
     return str(session.run(lambda report: resume(session, report, number)))
 
 
-def declared_languages(session: Session, reference: Source, schema: ItemSchema, given: Sequence[str]) -> Sequence[str]:
+def declared_languages(session: Session, reference: Source, view: RowView, given: Sequence[str]) -> Sequence[str]:
     """Return the `given` languages or, without any, those of the campaign that `reference` names. Raises HydraError.
 
     That campaign may have bought too few texts in a language for its dataset to show that the language is wanted.
     """
     number = _campaign_number(reference)
-    if given or number is None or schema.modality != "text":
+    if given or number is None or view.modality != "text":
         return given
     policy = campaign_status(session, number).policy
     if policy is None:

@@ -6,16 +6,16 @@ from typing import Any
 
 from numpy.typing import NDArray
 
-from hydra_node.datasets.columns import abbreviate
+from hydra_node.datasets.columns import abbreviate, with_role
 from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.models.options import Note
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hydra_node.protocol.campaigns.languages import check_codes
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_roles
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -30,11 +30,12 @@ _BLIND_SPOTS = {
     ),
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
     "image": ("whether a photo is the contributor's own, or was generated",),
+    "audio": ("whose voice a recording holds, or whether it was generated",),
 }
 
 
 def locate_models(
-    schema: ItemSchema, encoder: str, language_model: str, note: Note, languages: Sequence[str] = ()
+    view: RowView, encoder: str, language_model: str, note: Note, languages: Sequence[str] = ()
 ) -> dict[str, tuple[str, dict[str, Path]]]:
     """Download the chosen models if necessary, and return the name and the files of each, by role.
 
@@ -42,8 +43,8 @@ def locate_models(
         InvalidPolicyError: The items have a form that no pretrained model reads.
         UnsupportedModelError: A model does not exist.
     """
-    chosen = catalog.choose("picture" if schema.is_picture else schema.modality, encoder, language_model, languages)
-    check_roles(schema, chosen)
+    chosen = catalog.choose("picture" if view.is_picture else view.modality, encoder, language_model, languages)
+    check_roles(view, chosen)
     found = {}
     for role, source in chosen.items():
         from hydra_node.models.huggingface.base_model import locate
@@ -58,18 +59,18 @@ def read_located(located: Mapping[str, tuple[str, Mapping[str, Path]]]) -> dict[
     return {role: {name: path.read_bytes() for name, path in paths.items()} for role, (_, paths) in located.items()}
 
 
-def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], schema: ItemSchema) -> Models:
+def load_located(located: Mapping[str, tuple[str, Mapping[str, Path]]], view: RowView) -> Models:
     """Build the models that `locate_models` found. Raises UnsupportedModelError."""
-    return Models.load(read_located(located), schema.modality)
+    return Models.load(read_located(located), view.modality)
 
 
-def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
-    """Say which classes and languages will be accepted unchecked. Raises HydraError for a `declared` language."""
-    if declared and schema.modality != "text":
+def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str]) -> Abstention:
+    """Say which columns, classes and languages go unchecked. Raises HydraError for a `declared` language."""
+    if declared and view.modality != "text":
         raise no_effect("--language", "texts")
     check_codes(declared)
-    abstention = Abstention.of(schema, reference, declared)
-    thin = [name for label, name in enumerate(schema.class_names) if label in abstention.thin_classes]
+    abstention = Abstention.of(view, reference, declared)
+    thin = [name for label, name in enumerate(view.class_names) if label in abstention.thin_classes]
     further = abstention.languages[1:]
     if abstention.languages:
         note(f"languages: {', '.join(abstention.languages)}; to accept another, pass --language")
@@ -77,34 +78,40 @@ def note_unchecked(note: Note, schema: ItemSchema, reference: Sequence[Item], de
         note(f"classes with too few examples to be checked: {abbreviate(thin, 30)}")
     if further:
         note(f"languages that cannot be fully checked: {', '.join(further)}")
-    if thin or further:
+    if view.unchecked_columns:
+        note(f"columns that validators cannot check: {abbreviate([each.name for each in view.unchecked_columns])}")
+    if thin or further or view.unchecked_columns:
         note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
     return abstention
 
 
-def note_blind_spots(note: Note, schema: ItemSchema) -> None:
+def note_blind_spots(note: Note, view: RowView) -> None:
     """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
-    spots = list(_BLIND_SPOTS[schema.modality])
-    if schema.classes > 1:
+    spots = list(_BLIND_SPOTS[view.modality])
+    if view.classes > 1:
         spots.append("whether labels are right where the reference has nothing similar, or where classes overlap")
         spots.append("a label that somebody checked from a good guess")
+    if with_role(view.columns, "unused"):
+        spots.append("whether an item comes from the group that it names")
+    if any(column.kind == "messages" or column.role in ("system", "tools") for column in view.columns):
+        spots.append("what a system prompt says: an item with one that the reference lacks is accepted unchecked")
     spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
     note("review the dataset before you use it, because validators cannot tell:")
     for spot in spots:
         note(f"  - {spot}")
 
 
-def note_duplicates(note: Note, reference: Sequence[Item]) -> None:
+def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> None:
     """Report repeated items of a reference set, which scoring leaves out."""
-    count = len(distinct(reference))
+    count = len(distinct(view, reference))
     if count < len(reference):
         duplicates = pluralize(len(reference) - count, "duplicate")
         note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
 
 
-def check_size(note: Note, reference: Sequence[Item]) -> None:
+def check_size(note: Note, view: RowView, reference: Sequence[Item]) -> None:
     """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
-    count = len(distinct(reference))
+    count = len(distinct(view, reference))
     size = f"the reference set has only {count} items that differ"
     if count < MIN_REFERENCE:
         raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
@@ -112,17 +119,17 @@ def check_size(note: Note, reference: Sequence[Item]) -> None:
         note(f"WARNING: {size}; with fewer than {ADVISED_REFERENCE}, bad items are harder to recognize")
 
 
-def note_wants(note: Note, schema: ItemSchema, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
+def note_wants(note: Note, view: RowView, wants: Sequence[WantedGroup], reference: Sequence[Item]) -> None:
     """Say how each `--want` was understood, what it pays, and how it can be abused."""
-    counts = count_reference(schema, wants, reference)[schema.classes :]
+    counts = count_reference(view, wants, reference)[view.classes :]
     abuse = "contributors can meet this by degrading or editing ordinary items"
     for want, count in zip(wants, counts, strict=True):
         note(f"wanted: {want}: +{want.extra_percent}% pay if invited, {count:,} in the reference set")
         # A class without examples was declared, and its spelling checked, when the reference was read.
         names = {each.value for each in want.conditions if each.comparison == "="}
-        if not count and names.difference(schema.class_names):
+        if not count and names.difference(view.class_names):
             note("  no item of the reference set matches, so check the spelling: names must match exactly")
-        if not is_editable(want, schema):
+        if not is_editable(want, view):
             continue
         if want.extra_percent:
             note(f"  WARNING: {abuse}, and you would pay them extra")

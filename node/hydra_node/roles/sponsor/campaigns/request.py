@@ -54,7 +54,7 @@ class CampaignRequest(ScoringOptions):
     text_bytes: Annotated[int | None, Meta(ge=1)] = None
     """Size limit of a text. Default: room for twice the reference's longest, in any script."""
     image_size: Annotated[int | None, Meta(ge=1)] = None
-    """Side of an image, in pixels. Default: as in the reference, up to 128."""
+    """Pixels on the longer side, to which larger images are shrunk. Default: as in the reference, up to 128."""
     license_name: Annotated[str, Flag("--license", common=True)] = "CC0-1.0"
     """The one license of the reference and of all submissions."""
     consent: str = "I have the right to share this data, and everyone who appears in it has consented."
@@ -66,8 +66,9 @@ class CampaignRequest(ScoringOptions):
     Default: as many as the reference has, or 100 if that is more."""
     invite: Annotated[Sequence[str], COMMON] = ()
     """Addresses or wallet names of contributors that you trust."""
-    invited_only: bool = False
-    """Accept submissions only from invited contributors."""
+    invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
+    """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
+    check a column."""
     max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
     """The most items in a submission. Default: by their size."""
     max_submissions: Annotated[int, Meta(ge=64, le=MAX_SUBMISSIONS)] = 64

@@ -4,13 +4,11 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-import numpy as np
-
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import dates, features, items, sealing
+from hydra_node.datasets import dates, images, items, sealing
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry
-from hydra_node.datasets.columns import Column, Row, with_role
-from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.datasets.columns import Column, Row
+from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.blockstore.store import BlockStore
@@ -20,6 +18,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import FileWalk
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.scores import Scores
+from hydra_node.protocol.campaigns.view import written_texts
 
 
 def submission_number(submission_id: int) -> int:
@@ -56,11 +55,11 @@ class Delivery:
 
     @cached_property
     def columns(self) -> tuple[Column, ...]:
-        return items.columns_of(self.manifest.schema, self.manifest.columns)
+        return self.manifest.columns
 
     @property
     def has_texts(self) -> bool:
-        return any(column.kind in ("text", "messages") for column in self.columns)
+        return any(column.kind in ("text", "words", "messages") for column in self.columns)
 
     def read(self, submission: int) -> dict[int, Item]:
         """Return a submission's items by index. Rejected ones are missing if it is sealed or wholly rejected."""
@@ -68,41 +67,30 @@ class Delivery:
         if entry is None:
             return {}
         payload = self._file(entry.payload)
-        schema = self.manifest.schema
         if not sealing.is_sealed(payload):
-            return dict(enumerate(items.unpack(payload, schema=schema, check_items=False).items))
+            return dict(enumerate(items.unpack(payload)))
         keys = KeyRing(SecretStore(Path(self.folder, KEYS_FOLDER))).get_keys(entry.payload)
         if keys is None:
             raise self._missing(f"the keys of submission {submission}, which its contributor may have revoked")
-        opened = sealing.unpack(payload, schema=schema).open(keys, entry.accepted)
+        opened = sealing.unpack(payload).open(keys, entry.accepted)
         return dict(zip(entry.accepted, opened, strict=True))
 
     def decode(self, item: Item) -> Row | None:
         """Return an item's cells with its class by name, or None if it is malformed, as a rejected one may be."""
-        schema = self.manifest.schema
         try:
-            items.check(schema, [item])
-        except MalformedSubmissionError:
+            row = items.decode(self.columns, item)
+        except InvalidDataError:
             return None
-        row = features.from_features(self.columns, np.frombuffer(item.features, items.numpy_dtype(schema)), item.label)
         for column in self.columns:
             if column.date and row[column.name] is not None:
-                if not dates.EARLIEST <= row[column.name] <= dates.LATEST:
-                    return None
                 row[column.name] = dates.to_datetime(row[column.name])
-        return row | {column.name: column.names[item.label] for column in with_role(self.columns, "label")}
+            elif column.kind == "image":
+                row[column.name] = images.encode(row[column.name])
+        return row
 
     def texts(self, item: Item) -> list[str]:
         """Return all that a contributor has written into an accepted item: texts, messages and categories."""
-        row = self.decode(item) or {}
-        found = []
-        for column in features.encoded_columns(self.columns):
-            value = row[column.name]
-            if column.kind == "messages":
-                found += [message["content"] for message in value]
-            elif isinstance(value, str):
-                found.append(value)
-        return found
+        return written_texts(self.columns, items.parse(self.columns, item))
 
     @cached_property
     def _store(self) -> BlockStore:

@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from hydra_node.datasets import images
 from hydra_node.datasets.columns import Row
+from hydra_node.protocol.campaigns.view import message_text
 from hydra_node.roles.sponsor.campaigns.review.submissions import ItemState, ReviewedItem
 
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
@@ -38,12 +39,14 @@ def cells(row: Row) -> Iterator[Cell]:
         match value:
             case bytes():
                 yield Cell(name, "(a picture)", value)
+            case [] | [str(), *_]:
+                yield Cell(name, visible(" | ".join(value)))
             case list():
-                yield from (Cell(message["role"], visible(message["content"])) for message in value)
+                yield from (Cell(message["role"], visible(message_text(message))) for message in value)
             case np.ndarray():
                 yield Cell(name, np.array2string(value.ravel(), threshold=_SHOWN_NUMBERS), _draw(value))
             case float():
-                yield Cell(name, f"{value:.7g}")
+                yield Cell(name, repr(value).removesuffix(".0"))
             case None:
                 yield Cell(name, "")
             case _:

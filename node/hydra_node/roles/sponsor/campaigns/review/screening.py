@@ -33,7 +33,7 @@ Check = Callable[[Sequence[str]], Sequence[Iterable[str]]]
 
 def unscreened(delivery: Delivery, ledger: ReviewStore, screen: Screen) -> list[ItemPosition]:
     """Return the accepted items that a screen applies to and has not read."""
-    has_names = any(column.kind == "category" and column.role == "input" for column in delivery.columns)
+    has_names = any(column.kind == "category" and column.role != "label" for column in delivery.columns)
     applies = delivery.has_texts or (has_names and screen is Screen.PERSONAL_DATA)
     if not applies:
         return []
