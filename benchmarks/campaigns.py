@@ -37,7 +37,6 @@ from benchmarks.support import result
 from harness import lots, shifts
 from harness.campaign_trial import LOT, REFERENCE, Trial, load_models
 from harness.lots import Corpus, Lot
-from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
@@ -54,7 +53,7 @@ class MeasuredTrial(Trial):
 
     def embed(self, items: Lot) -> tuple[Any, Any]:
         """Return the features and the labels on which classifiers are trained."""
-        rows = fit_encoder(self.corpus.schema, Models(self.models.encoder), self.reference, self.seed).encode(items)
+        rows = fit_encoder(self.corpus.view, Models(self.models.encoder), self.reference, self.seed).encode(items)
         return rows.features / 64, rows.labels
 
     def pay(self, named: dict[str, Lot], typical: Lot, reference: Lot | None = None) -> Iterator[Figure]:
@@ -72,11 +71,11 @@ class MeasuredTrial(Trial):
             changed[f"copies: {name}"] = self.corpus.edit(self.reference[:CLASS_LOT], change)
         yield from self.pay(changed, self.honest)
 
-        if self.corpus.schema.modality == "text":
+        if self.corpus.view.modality == "text":
             yield from self._hold_out(dict(shifts.lengths(self.corpus, self.population)))
 
         groups = dict(shifts.clusters(*self.embed(self.population), self.seed))
-        if self.corpus.schema.modality == "tabular":
+        if self.corpus.view.modality == "tabular":
             groups.update(shifts.column_values(self.corpus, self.population))
         figures = list(self._hold_out({f"held out: {name}": members for name, members in groups.items()}))
         yield from figures
@@ -99,18 +98,20 @@ class MeasuredTrial(Trial):
         return self.shares({"honest": self.honest, **self.dishonest})
 
     def small(self) -> Iterator[Figure]:
-        labels = self.random.permutation(self.corpus.schema.classes)[:TRIALS]
-        by_class = ([item for item in self.rest if item.label == label][:CLASS_LOT] for label in labels)
+        labels = self.random.permutation(self.corpus.view.classes)[:TRIALS]
+        by_class = (
+            [item for item in self.rest if self.corpus.view.label(item) == label][:CLASS_LOT] for label in labels
+        )
         kinds = {
             "honest, 20 items": [
                 self.rest[start : start + SMALL_LOT] for start in range(0, TRIALS * SMALL_LOT, SMALL_LOT)
             ],
             "honest, one class": [lot for lot in by_class if len(lot) >= SMALL_LOT],
         }
-        counts = Counter(item.label for item in self.rest)
+        counts = Counter(self.corpus.view.label(item) for item in self.rest)
         rare = min((label for label in counts if counts[label] >= SMALL_LOT), key=counts.__getitem__, default=None)
         if rare is not None:
-            lot = [item for item in self.rest if item.label == rare][:CLASS_LOT]
+            lot = [item for item in self.rest if self.corpus.view.label(item) == rare][:CLASS_LOT]
             yield from self.pay({"honest, rarest label": lot}, self.honest)
         for name, submitted in kinds.items():
             if scores := [self.score(lot)[0] for lot in submitted]:
@@ -136,16 +137,18 @@ class MeasuredTrial(Trial):
             "disguised copies" if self.corpus.has_content else "invented rows": drafts[:LOT],
             "optimizer": self._optimize(drafts),
         }
-        if self.corpus.schema.modality == "text":
+        if self.corpus.view.modality == "text":
             attackers["language model"] = lots.generate(
                 self.corpus, self.reference, LOT, catalog.LANGUAGE_MODEL, self.seed
             )
         if "off-topic" in self.dishonest:
             foreign = self.dishonest["off-topic"]
             guesses = LogisticRegression(max_iter=500).fit(*self.embed(self.reference)).predict(self.embed(foreign)[0])
-            attackers["off-topic, one label"] = [Item(item.features, self.honest[0].label) for item in foreign]
+            attackers["off-topic, one label"] = [
+                self.corpus.view.with_label(item, self.corpus.view.label(self.honest[0])) for item in foreign
+            ]
             attackers["off-topic, likeliest labels"] = [
-                Item(item.features, int(label)) for item, label in zip(foreign, guesses, strict=True)
+                self.corpus.view.with_label(item, int(label)) for item, label in zip(foreign, guesses, strict=True)
             ]
         yield from self.pay(attackers, self.honest)
 
@@ -199,7 +202,7 @@ def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
         except HydraError as error:
             print(f"{path.name}: skipped ({error.what})", file=sys.stderr)
             continue
-        if len(corpus.items) >= REFERENCE + 3 * LOT and corpus.schema.classes > 1:
+        if len(corpus.items) >= REFERENCE + 3 * LOT and corpus.view.classes > 1:
             yield corpus
         else:
             print(f"{path.name}: skipped (not {REFERENCE + 3 * LOT:,} labeled items)", file=sys.stderr)
@@ -216,7 +219,7 @@ def main() -> None:
     allocator.retain_freed_memory()
     corpora, rows = list(read_corpora(options.paths)), []
     for corpus in corpora:
-        others = [each for each in corpora if each is not corpus and each.schema.modality == corpus.schema.modality]
+        others = [each for each in corpora if each is not corpus and each.view.modality == corpus.view.modality]
         models, found = load_models(corpus), defaultdict(list)
         for seed in range(1, options.seeds + 1):
             trial = MeasuredTrial(corpus, others, models, seed)

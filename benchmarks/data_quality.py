@@ -17,14 +17,15 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from sklearn.ensemble import IsolationForest
 from sklearn.metrics import roc_auc_score
 from sklearn.neighbors import NearestNeighbors
 from sklearn.preprocessing import StandardScaler
 
 from benchmarks.support import result
-from hydra_node.datasets.items import Item
+from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 
 MODE = result.Mode.LOCAL
@@ -33,9 +34,11 @@ Array = np.ndarray[Any, np.dtype[Any]]
 
 
 def hydra(reference: Array, judged: Array, seed: int) -> Array:
-    schema = ItemSchema(dtype="f4", shape=(reference.shape[1],), scale=1.0, classes=2)
-    known, submitted = (tuple(Item(row.astype("<f4").tobytes(), 0) for row in rows) for rows in (reference, judged))
-    scored = score_campaign(known, [RevealedSubmission(1, "0x" + "11" * 20, submitted)], schema, seed=seed)
+    view = RowView((Column("X", "array", shape=reference.shape[1:], dtype="float32"),))
+    known, submitted = (
+        tuple(items.encode(view.columns, {"X": row.astype(np.float32)}) for row in rows) for rows in (reference, judged)
+    )
+    scored = score_campaign(known, [RevealedSubmission(1, "0x" + "11" * 20, submitted)], view, seed=seed)
     return np.array(scored.submissions[0].anomaly)
 
 

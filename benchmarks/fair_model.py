@@ -58,14 +58,14 @@ class Sponsor:
         """Return the items that the scorer accepts."""
         order = np.random.default_rng(self.seed).permutation(len(lots)).tolist()
         entries = [RevealedSubmission(place, str(place), tuple(lots[place]), standing=standing) for place in order]
-        schema = self.campaign.corpus.schema
-        scores = score_campaign(self.campaign.reference, entries, schema, seed=self.seed, models=self.models)
+        view = self.campaign.corpus.view
+        scores = score_campaign(self.campaign.reference, entries, view, seed=self.seed, models=self.models)
         return [list(compress(lots[entry.submission_id], entry.accepted)) for entry in scores.submissions]
 
     def train(self, lots: Sequence[Lot]) -> Any:
         """Return a classifier of the reference and these lots."""
         items = list(chain(self.campaign.reference, *lots))
-        return LogisticRegression(max_iter=500).fit(self.features(items), [item.label for item in items])
+        return LogisticRegression(max_iter=500).fit(self.features(items), self.campaign.corpus.view.labels(items))
 
     def worst_group(self, lots: Sequence[Lot]) -> float:
         """Return the accuracy of that classifier on its weakest group."""
@@ -80,7 +80,7 @@ def measure(corpus: Corpus, models: Models, seed: int) -> Iterator[tuple[str, st
     """Yield each metric with each contender and its value. Raises HydraError if the corpus is too small."""
     random = np.random.default_rng(seed)
     campaign = SkewedCampaign.draw(corpus, random)
-    encoder = fit_encoder(corpus.schema, Models(models.encoder), campaign.reference, seed)
+    encoder = fit_encoder(corpus.view, Models(models.encoder), campaign.reference, seed)
     sponsor = Sponsor(campaign, models, encoder, seed)
     first_model = sponsor.train([])
     lazy = list(campaign.lazy_cheats(random).values())

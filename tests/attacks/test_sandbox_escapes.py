@@ -95,11 +95,11 @@ async def test_the_sandboxes_of_an_audit(job: RecordedJob, targets: Targets) -> 
 
 
 @pytest.mark.parametrize(
-    ("schema", "kinds", "count"),
+    ("view", "kinds", "count"),
     [(TEXTS, {"encoder": "bert", "language": "gpt2"}, PIECE + 1), (PHOTOS, {"encoder": "vit"}, 20)],
 )
 async def test_the_sandbox_of_a_campaign(
-    job: RecordedJob, targets: Targets, monkeypatch, tmp_path, *, schema, kinds, count
+    job: RecordedJob, targets: Targets, monkeypatch, tmp_path, *, view, kinds, count
 ):
     save_models(tmp_path)
     models = {}
@@ -108,18 +108,18 @@ async def test_the_sandbox_of_a_campaign(
         monkeypatch.setenv(catalog.VARIABLE, catalog._digest(role, files), prepend=",")
         cids = {name: job.add(data) for name, data in files.items()}
         models[role] = PinnedModel(name=kind, files=cids, size=sum(map(len, files.values())))
-    items = random_items(schema, 60 + count, np.random.default_rng(0))
+    items = random_items(view, 60 + count, np.random.default_rng(0))
     policy = CampaignPolicy(
         price_wei=1,
         title="data",
-        item_schema=schema,
-        reference=job.add(pack(schema, items[:60])),
+        columns=view.columns,
+        reference=job.add(pack(items[:60])),
         license="CC0-1.0",
         consent="I agree.",
         max_items=count,
         models=models,
     )
-    submissions = [campaign.StoredSubmission(1, "ann", job.add(pack(schema, items[60:])), count)]
+    submissions = [campaign.StoredSubmission(1, "ann", job.add(pack(items[60:])), count)]
     workers = Workers()
     scoring = campaign.Scoring(workers, 1, campaign.CampaignFiles.of(policy, job.ipfs, ""), 60)
     await scoring.rehearse()

@@ -27,11 +27,11 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KeyRecord, KeyRing
 from tests.support.commands import PASSWORD, entry_of, node, run_in
 from tests.support.ipfs.files import import_file
-from tests.support.items import from_arrays
+from tests.support.items import array_view, from_arrays
 
 pytestmark = pytest.mark.slow
 
-SCHEMA = items.Schema("u1", (2, 2), 16, 10)
+VIEW = array_view((2, 2), classes=10, scale=16)
 FEATURES = np.arange(24, dtype=np.uint8).reshape(6, 2, 2)
 
 
@@ -42,10 +42,10 @@ def dataset(tmp_path: Path) -> str:
     entries = []
     for number, accepted in ((1, (0, 2)), (2, (1,))):
         rows = slice(3 * number - 3, 3 * number)
-        payload = items.pack(SCHEMA, from_arrays(SCHEMA, FEATURES[rows], np.full(3, number)))
+        payload = items.pack(from_arrays(VIEW, FEATURES[rows], np.full(3, number)))
         stored = import_file(io.BytesIO(payload), store.put)
         entries.append(entry_of(stored, number, accepted))
-    manifest = Manifest(schema=SCHEMA, license="CC0-1.0", rule="a rule", entries=tuple(entries))
+    manifest = Manifest(columns=VIEW.columns, license="CC0-1.0", rule="a rule", entries=tuple(entries))
     return str(node(store, manifest.to_node()))
 
 
@@ -124,10 +124,10 @@ def test_sealed_dataset_is_opened(tmp_path: Path) -> None:
     node_folder = tmp_path / "nodes" / "me"
     store, ring = BlockStore(node_folder / "store"), KeyRing(SecretStore(node_folder / "keys"))
     keys = sealing.Keys.new()
-    sealed = sealing.seal(SCHEMA, from_arrays(SCHEMA, FEATURES, np.arange(6)), keys)
+    sealed = sealing.seal(VIEW.columns, from_arrays(VIEW, FEATURES, np.arange(6)), keys)
     payload = import_file(io.BytesIO(sealed), store.put)
     entry = entry_of(payload, 1, (0, 4))
-    dataset = str(node(store, Manifest(schema=SCHEMA, license="MIT", rule="r", entries=(entry,)).to_node()))
+    dataset = str(node(store, Manifest(columns=VIEW.columns, license="MIT", rule="r", entries=(entry,)).to_node()))
 
     ring.add(KeyRecord(payload, 7, keys.only(entry.accepted)))
     (opened,) = run_json(tmp_path, "dataset", "open", dataset, "--yes")

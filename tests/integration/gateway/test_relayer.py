@@ -13,7 +13,6 @@ from hydra_node.chain.bindings.events import Committed, Revealed
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.datasets.items import Item
 from hydra_node.gateway.data.budget import DAY_SECONDS, Cost, RelayRefusedError
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
 from hydra_node.gateway.service import GatewayOptions
@@ -25,6 +24,7 @@ from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
+from tests.support.items import raw_item
 from tests.support.validator.campaigns import commit_for
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
@@ -41,7 +41,7 @@ class Scene:
     campaign: int
 
     def draft(self, relayer: Relayer, number: int, *, data: int = 0, payout: str = "") -> UnsignedUpload:
-        found = [Item(bytes([data or number, index] * 32), 0) for index in range(12)]
+        found = [raw_item(bytes([data or number, index] * 32), 0) for index in range(12)]
         return relayer.draft(self.campaign, found, account=phone(number).address, payout=payout, subnet="a")
 
     async def opened(self, relayer: Relayer) -> None:
@@ -150,7 +150,7 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
     attacker = scene.world.client("sponsor")
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
-    found = [Item(bytes([1, index] * 32), 0) for index in range(12)]
+    found = [raw_item(bytes([1, index] * 32), 0) for index in range(12)]
     draft = relayer.draft(scene.campaign, found, account=attacker.address, payout="", subnet="a")
     assert attacker.sender is not None
     signature = attacker.sender.wallet.sign_typed_data(draft.authorization)
@@ -176,7 +176,7 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
     budget = AMPLE._replace(tokens=int(GatewayOptions().relay_budget) * HYDRA)
 
     def submit(number: int, count: int) -> None:
-        found = [Item(bytes([number, index] * 32), 0) for index in range(count)]
+        found = [raw_item(bytes([number, index] * 32), 0) for index in range(count)]
         sender = {"account": phone(number).address, "payout": "", "subnet": str(number)}
         accept(relayer, relayer.draft(campaign, found, **sender), number)
 

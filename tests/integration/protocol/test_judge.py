@@ -217,9 +217,11 @@ async def test_only_trusted_models_are_run(world: World, monkeypatch: pytest.Mon
         (folder / "tokenizer.json").write_text((folder / "tokenizer.json").read_text().replace('"[UNK]": 1,', ""))
     async with validator(world) as services:
         sponsor = Sponsor(services.host, world.client("sponsor"), quiet)
-        reference = await sponsor.add(pack(TEXTS, random_items(TEXTS, 40, np.random.default_rng(1))))
+        reference = await sponsor.add(pack(random_items(TEXTS, 40, np.random.default_rng(1))))
         pinned = {"encoder": await sponsor.add_model("tiny", in_folder(folder))}
-        campaign = await open_campaign(world, services.host, item_schema=TEXTS, reference=str(reference), models=pinned)
+        campaign = await open_campaign(
+            world, services.host, columns=TEXTS.columns, reference=str(reference), models=pinned
+        )
         if tokenizer == "trusted":
             assert await assess(services, campaign.id) > 0
         else:

@@ -15,7 +15,7 @@ from hydra_node.chain.bindings.structs import JobTerms
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
-from hydra_node.datasets.items import Item, pack
+from hydra_node.datasets.items import pack
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.scoring_models.catalog import VARIABLE, in_folder, require_trusted
@@ -24,6 +24,7 @@ from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_validator.campaign.judge import CampaignJudge
 from hydra_validator.committee.judge import Opinion, ProposedResult, Services, VoteInputs
 from tests.support.chain.committee import form_committee, skip_time
+from tests.support.items import raw_item
 from tests.support.sandbox import CONFIG_BOMB, sabotage
 from tests.support.training.pretrained import save_model
 from tests.support.validator.audited_job import FEE, RATE, AuditedJob, audited_job
@@ -57,9 +58,9 @@ def trusted_model(monkeypatch: pytest.MonkeyPatch, file: Path, changes: dict) ->
 
 async def open_with_model(job: AuditedJob, folder: Path) -> int:
     sponsor = Sponsor(job.host, job.client("eve"), quiet)
-    reference = await sponsor.add(pack(TEXTS, random_items(TEXTS, 40, np.random.default_rng(1))))
+    reference = await sponsor.add(pack(random_items(TEXTS, 40, np.random.default_rng(1))))
     models = {"encoder": await sponsor.add_model("tiny", in_folder(folder))}
-    changes = {"item_schema": TEXTS, "reference": str(reference), "models": models}
+    changes = {"columns": TEXTS.columns, "reference": str(reference), "models": models}
     return (await open_campaign(job.world, job.host, "eve", **changes)).id
 
 
@@ -122,7 +123,7 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
     async with Host.start(world.folder / "host") as host:
         client, campaign = world.client("val"), await open_campaign(world, host)
         form_committee(client, campaign.id)
-        hostile = ([Item(trigger * 8, 0)] * 20 for trigger in (b"decoder!", b"scorer!!"))
+        hostile = ([raw_item(trigger * 8, 0)] * 20 for trigger in (b"decoder!", b"scorer!!"))
         lots = [campaign.data(), *(prepare_items(campaign.policy, items, "") for items in hostile)]
         reveals = [lot.reveal_args(str(await campaign.sponsor.add(lot.payload))) for lot in lots]
         committed = await campaign.commit(client, reveals)

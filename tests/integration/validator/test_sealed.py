@@ -14,7 +14,6 @@ from unittest.mock import AsyncMock
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node import Config
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -28,13 +27,14 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
+from tests.support.items import array_view
 from tests.support.sessions import node_in
 from tests.support.submissions import prepare, read_items
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(480)]
-SCHEMA = ItemSchema(dtype="u1", shape=(8, 8), scale=16.0, classes=10)
+VIEW = array_view((8, 8), classes=10, scale=16.0)
 
 
 @pytest.fixture
@@ -53,10 +53,10 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
         sponsor = Sponsor(host, client, quiet)
-        reference = await sponsor.add(pack(SCHEMA, read_items(files["reference"], SCHEMA)))
+        reference = await sponsor.add(pack(read_items(files["reference"], VIEW)))
         policy = CampaignPolicy(
             price_wei=10**20,
-            title="digits", item_schema=SCHEMA, reference=str(reference), license="CC0-1.0",
+            title="digits", columns=VIEW.columns, reference=str(reference), license="CC0-1.0",
             consent="I agree.", max_items=1000, sealed=True,
         )  # fmt: skip
         campaign = await sponsor.open_campaign(policy, OFFER, TERMS)

@@ -41,7 +41,7 @@ from hydra_validator.committee.agent import JobAgent
 from hydra_validator.committee.judge import Services
 from hydra_validator.validator import Validator
 from tests.support.chain.committee import skip_time
-from tests.support.items import from_arrays
+from tests.support.items import array_view, from_arrays
 from tests.support.progress import stall_timeout
 from tests.support.training.cheats import cheating_collective
 from tests.support.training.loading import load
@@ -56,7 +56,7 @@ TICKET = 50 * HYDRA
 """A committee whose seats have 18 tickets in all draws exactly those, because each is one stratum of the stake."""
 BLOCK_SECONDS = 1.0
 ADAMW = {"name": "adamw", "lr": 0.01}
-SCHEMA = items.Schema("u1", (8, 8), 16.0, 10)
+VIEW = array_view((8, 8), classes=10, scale=16)
 
 T = TypeVar("T")
 
@@ -70,15 +70,16 @@ class Seat(NamedTuple):
 
 def publish_dataset(host: Host, file: Path) -> str:
     with np.load(file) as arrays:
-        found = from_arrays(SCHEMA, arrays["X"], arrays["y"])
-    payload = host.ipfs.add(items.pack(SCHEMA, found))
+        found = from_arrays(VIEW, arrays["X"], arrays["y"])
+    payload = host.ipfs.add(items.pack(found))
     entry = campaign_manifest.ManifestEntry(
         payload=payload, contributor="0x" + "00" * 20, submission=1,
         accepted=tuple(range(len(found))), scores=(1,) * len(found),
     )  # fmt: skip
     return str(
         campaign_manifest.save(
-            host.ipfs, campaign_manifest.Manifest(schema=SCHEMA, license="CC0-1.0", rule="test", entries=(entry,))
+            host.ipfs,
+            campaign_manifest.Manifest(columns=VIEW.columns, license="CC0-1.0", rule="test", entries=(entry,)),
         )
     )
 

@@ -3,15 +3,17 @@
 from unittest.mock import MagicMock
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.datasets.columns import Column
 from hydra_node.protocol.campaigns.capacity import Capacity
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.campaigns.create import quote_campaign, seconds_until_pay
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from tests.support.chain.profiles import limits_of
+from tests.support.items import array_view, text_view
 
 HYDRA = HYDRA_TOKEN.unit
 BASE_SEPOLIA, BLOCK_SECONDS = 84532, 2
@@ -52,12 +54,21 @@ def chain() -> MagicMock:
 @pytest.mark.parametrize("modality", KINDS)
 def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, reference: int, wanted: int) -> None:
     shape, models = KINDS[modality]
-    schema = ItemSchema(modality=modality, dtype="u1", shape=shape, scale=1, classes=10)
+    view = text_view(shape[0], classes=10) if modality == "text" else array_view(shape, classes=10)
     request = CampaignRequest(reference="", reward=1000)
-    offer, terms, price = quote_campaign(chain, request, Capacity(schema, reference, 64, 0, models))
+    offer, terms, price = quote_campaign(chain, request, Capacity(view, reference, 64, 0, models))
     assert seconds_until_pay(chain, offer, terms) < 3600
     fee_items = TABLE_FEE_ITEMS if modality == "tabular" else FEE_ITEMS
     assert (price, terms.stranger_fee) == (950 * HYDRA // wanted, fee_items * price)
     assert terms.max_items >= wanted and terms.max_total_items >= 2 * wanted
-    full = Capacity(schema, reference, terms.max_submissions, terms.max_items, models, terms.max_total_items)
+    full = Capacity(view, reference, terms.max_submissions, terms.max_items, models, terms.max_total_items)
     assert offer.window > 2 * full.compute_seconds
+
+
+@pytest.mark.parametrize(
+    ("kind", "choice", "is_closed"), [("category", None, False), ("number", None, True), ("number", False, False)]
+)
+def test_what_validators_cannot_check_is_for_invited_people_by_default(chain, kind, choice, is_closed) -> None:
+    view = RowView((Column("area", "number"), Column("price", kind, "label", names=("1", "2"))))
+    request = CampaignRequest(reference="", reward=1000, invited_only=choice)
+    assert quote_campaign(chain, request, Capacity(view, 100, 64, 0))[1].invited_only == is_closed

@@ -5,10 +5,10 @@ import pytest
 from hydra_node.datasets import campaign_manifest, items
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.errors import MalformedManifestError, MalformedSubmissionError
-from hydra_node.datasets.items import Schema
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld import dag
-from tests.support.ipfs.datasets import SCHEMA, Memory, entry_of, item_of, load
+from tests.support.ipfs.datasets import VIEW, Memory, entry_of, item_of, load
+from tests.support.items import raw_item
 
 
 @pytest.fixture
@@ -18,10 +18,10 @@ def memory():
 
 @pytest.fixture
 def manifest(memory):
-    first = memory.add(items.pack(SCHEMA, [item_of(n) for n in (1, 2, 3)]))
-    second = memory.add(items.pack(SCHEMA, [item_of(n) for n in (4, 5, 6, 7)]))
+    first = memory.add(items.pack([item_of(n) for n in (1, 2, 3)]))
+    second = memory.add(items.pack([item_of(n) for n in (4, 5, 6, 7)]))
     entries = (entry_of(second, 9, (1, 3)), entry_of(first, 4))
-    return Manifest(schema=SCHEMA, license="CC0-1.0", rule="hydra-score-1", entries=entries)
+    return Manifest(columns=VIEW.columns, license="CC0-1.0", rule="hydra-score-1", entries=entries)
 
 
 def test_samples_come_in_manifest_order(memory, manifest):
@@ -43,7 +43,7 @@ def test_manifest_links_only_the_payloads_that_it_lists(memory, manifest):
 
 
 def test_the_reference_follows_the_accepted_items(memory, manifest):
-    payload = memory.add(items.pack(SCHEMA, [item_of(8), item_of(9)]))
+    payload = memory.add(items.pack([item_of(8), item_of(9)]))
     whole = msgspec.structs.replace(manifest, reference=campaign_manifest.Reference(payload, 2))
     cid = campaign_manifest.save(memory, whole.without({4}))
     np.testing.assert_array_equal(load(memory, cid).labels, [5, 7, 8, 9])
@@ -68,8 +68,8 @@ def test_an_empty_dataset_loads(memory, manifest):
         {"more": 1},
         {"entries": [1]},
         {"entries": 7},
-        {"schema": {"dtype": "f8", "shape": [1], "scale": 1, "classes": 2}},
-        {"schema": {"dtype": "u1", "shape": [1, "a"], "scale": 1, "classes": 2}},
+        {"columns": []},
+        {"columns": [{"name": "unbounded", "kind": "text"}]},
     ],
 )
 def test_malformed_manifests_are_rejected(memory, manifest, change):
@@ -112,8 +112,8 @@ def test_an_accepted_item_that_does_not_exist_is_rejected(memory, manifest):
         load(memory, campaign_manifest.save(memory, msgspec.structs.replace(manifest, entries=(beyond,))))
 
 
-def test_a_payload_of_another_schema_is_rejected(memory, manifest):
-    other = memory.add(items.pack(Schema("u1", (4,), 16, 10), [item_of(1), item_of(2), item_of(3)]))
+def test_a_payload_with_other_columns_is_rejected(memory, manifest):
+    other = memory.add(items.pack([raw_item(bytes(5), 1)] * 3))
     with pytest.raises(MalformedSubmissionError):
         load(memory, campaign_manifest.save(memory, msgspec.structs.replace(manifest, entries=(entry_of(other, 1),))))
 

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import campaign_manifest, images, importing, items, sealing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.sponsor.jobs.training_data import gather
 from tests.support.ipfs.datasets import Memory, entry_of, picture, write_files
 
@@ -25,13 +25,11 @@ def ipfs(tmp_path, monkeypatch):
 
 def campaign_of(ipfs, source, *, sealed=False, image_size=None, **options) -> str:
     with open_table(source, ReadOptions(**options), print) as table:
-        schema = ItemSchema.from_dict(infer_schema(table, image_size=image_size))
-        found = to_items(table, schema)
-    payload = sealing.seal(schema, found, sealing.Keys.new()) if sealed else items.pack(schema, found)
+        view = RowView(infer_columns(table, image_size=image_size))
+        found = to_items(table, view.columns)
+    payload = sealing.seal(view.columns, found, sealing.Keys.new()) if sealed else items.pack(found)
     entries = (entry_of(ipfs.add(payload), 1, tuple(range(len(found)))),)
-    manifest = campaign_manifest.Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="MIT", rule="all", entries=entries
-    )
+    manifest = campaign_manifest.Manifest(columns=view.columns, license="MIT", rule="all", entries=entries)
     return str(campaign_manifest.save(ipfs, manifest))
 
 

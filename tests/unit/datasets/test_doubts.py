@@ -6,15 +6,15 @@ import re
 import shlex
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.roles.sponsor.jobs import training_data
-from hydra_validator.scoring.encoders.texts import TextEncoder, split_reply
+from hydra_validator.scoring.encoders.texts import TextEncoder
 from tests.support.ipfs.datasets import Memory, create, named_values
 
 ROWS = 30
@@ -219,8 +219,9 @@ def test_an_empty_list_among_single_classes_needs_a_decision(read):
 def test_a_campaign_collects_single_classes_in_lists(tmp_path):
     path = write(tmp_path / "a.json", {"text": PROSE, "label": [["a"], ["b"]]})
     with open_table(path, ReadOptions(), print) as reference, open_table(path, ReadOptions(), print) as submission:
-        items = to_items(submission, ItemSchema.from_dict(infer_schema(reference)))
-    assert [item.label for item in items[:2]] == [0, 1]
+        view = RowView(infer_columns(reference))
+        items = to_items(submission, view.columns)
+    assert [view.label(item) for item in items[:2]] == [0, 1]
 
 
 def test_a_response_that_resembles_an_annotation_is_unchanged(read):
@@ -230,10 +231,11 @@ def test_a_response_that_resembles_an_annotation_is_unchanged(read):
 def test_a_campaign_collects_system_prompts_and_earlier_turns(tmp_path):
     path = write(tmp_path / "a.json", PAIRS | {"system": ["Be brief.", None], "history": [[["Hi", "Ho"]], []]})
     with open_table(path, ReadOptions(), print) as table:
-        schema = ItemSchema.from_dict(infer_schema(table))
-        items = to_items(table, schema)
+        view = RowView(infer_columns(table))
+        items = to_items(table, view.columns)
     # Otherwise a copy would pass for new with another system prompt.
-    assert "Be brief." not in split_reply(schema.typed_columns(), items[0].features)[0]
-    pairs = TextEncoder.fit(schema, Models(), items, seed=0).pairs
+    assert "Be brief." not in view.prompt_and_reply(items[0])[0]
+    pairs = TextEncoder.fit(view, Models(), items, seed=0).pairs
     assert ("the", "bus") in pairs and ("be", "brief") not in pairs
-    assert len(items) == ROWS and items[0].features.replace(b"\0", b"").startswith(b"Be brief.\2Hi\3Hothe bus")
+    assert len(items) == ROWS and view.system_prompts(items[0]) == {"Be brief."}
+    assert view.text(items[0]).startswith("Hi\nHo\nthe bus")

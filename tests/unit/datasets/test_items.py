@@ -1,74 +1,126 @@
-import re
+"""A row has one item, and any other bytes are refused with a reason."""
+
+import struct
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from hypothesis import given
 from hypothesis import strategies as st
 
 from hydra_node.datasets import items
-from hydra_node.datasets.errors import MalformedSubmissionError
-from hydra_node.datasets.items import Item, Schema
+from hydra_node.datasets.columns import Column, DateOrder
+from hydra_node.datasets.errors import InvalidDataError, MalformedSubmissionError
 from hydra_node.ipfs.ipld import dag
-from tests.support.items import from_arrays
 
-DIGITS = Schema("u1", (2, 2), 16, 10)
-FLOATS = Schema("f4", (3,), 1.5, 2)
+COLUMNS = (
+    Column("number", "number"),
+    Column("date", "number", date=DateOrder.EVIDENT),
+    Column("group", "category", "unused", shape=(8,)),
+    Column("label", "category", "label", names=("a", "b")),
+    Column("text", "text", shape=(8,)),
+    Column("array", "array", shape=(1,), dtype="float32"),
+    Column("image", "image", shape=(1, 2)),
+    Column("audio", "audio", shape=(2,)),
+    Column("words", "words", shape=(20,)),
+    Column("tags", "tags", "label", names=("a", "b"), shape=(20,)),
+    Column("topics", "categories", "label", names=("a", "b"), shape=(20,)),
+    Column("chat", "messages", shape=(200,)),
+    Column("tools", "text", "tools", shape=(100_000,)),
+)
+ROW = {
+    "number": 397317001.0,
+    "date": None,
+    "group": "süd",
+    "label": "b",
+    "text": " Hi\n",
+    "array": np.array([0.5], np.float32),
+    "image": np.array([[1], [2]], np.uint8),
+    "audio": np.array([-2, 3], np.int16),
+    "words": ["New York"],
+    "tags": ["a"],
+    "topics": ["a", "b"],
+    "chat": [{"role": "assistant", "content": "é"}],
+    "tools": "",
+}
+ITEM = items.encode(COLUMNS, ROW)
 
 
-def named_items(error: MalformedSubmissionError) -> tuple[int, ...]:
-    """Return the indices of the items that an error message names."""
-    found = re.match(r"\d+ items \(([\d, ]+)\)", error.what)
-    return tuple(map(int, found[1].split(","))) if found else ()
+def test_a_row_of_every_kind_comes_back_exactly():
+    (unpacked,) = items.unpack(items.pack([ITEM]))
+    np.testing.assert_equal(items.decode(COLUMNS, unpacked), ROW)
 
 
-def _payload(schema=None, entries=None, **extra):
-    node = {
-        "schema": schema if schema is not None else DIGITS.to_node(),
-        "items": entries if entries is not None else [[b"abcd", 1]],
-    }
-    return dag.encode(node | extra)
+def test_the_bytes_are_those_that_other_clients_write():
+    columns = [column for column in COLUMNS if column.name in ("date", "label", "image", "audio")]
+    assert items.encode(columns, ROW) == bytes.fromhex("ffffffff 01000000 62 06000000 02000100 0102 04000000 feff0300")
 
 
-@given(st.lists(st.tuples(st.binary(min_size=4, max_size=4), st.integers(0, 9)), min_size=1, max_size=20))
-def test_pack_unpack_round_trip(pairs):
-    packed = tuple(Item(features, label) for features, label in pairs)
-    assert items.unpack(items.pack(DIGITS, packed)) == (DIGITS, packed)
+@pytest.mark.parametrize(
+    ("name", "cell", "reason"),
+    [
+        ("number", b"1", "column 'number'"),
+        ("number", struct.pack("<d", np.nan), "finite"),
+        ("number", struct.pack("<d", 1e300), "finite"),
+        ("number", struct.pack("<d", -0.0), "canonical"),
+        ("date", struct.pack("<d", 0.5), "whole second"),
+        ("date", struct.pack("<d", 1e18), "calendar"),
+        ("group", b"", "plain name"),
+        ("group", b"south ", "plain name"),
+        ("group", b"southwest", "at most 8"),
+        ("label", b"c", "not one of a, b"),
+        ("label", None, "missing"),
+        ("text", b"\xff", "utf-8"),
+        ("text", b"a\0", "control character"),
+        ("array", struct.pack("<f", np.inf), "finite"),
+        ("array", bytes(8), "column 'array'"),
+        ("image", b"\xff" * 6, "column 'image'"),
+        ("image", bytes(4), "0 x 0"),
+        ("image", b"\3\0\1\0abc", "1 x 3"),
+        ("audio", b"", "no 16-bit"),
+        ("audio", bytes(3), "column 'audio'"),
+        ("audio", bytes(6), "the recording lasts"),
+        ("words", b'["New","York"]', "words and tags differ"),
+        ("words", b'[ "a"]', "canonical"),
+        ("tags", b'["c"]', "not one of a, b"),
+        ("topics", b'["b","a"]', "canonical"),
+        ("chat", b'[{"role":"user","content":""}]', "the roles are user"),
+        ("chat", b'[{"role":"assistant","content":"","hidden":1}]', "canonical"),
+        ("chat", b'[{"role":"assistant","content":"","tool_calls":[{"type":"","function":{}}]}]', "lacks its name"),
+        ("tools", b"not JSON", "column 'tools'"),
+        *[("tools", b'[{"a":' + b"[" * depth + b"]" * depth + b"}]", "column 'tools'") for depth in (40, 40_000)],
+    ],
+    ids=lambda value: repr(value)[:20],
+)
+def test_a_malformed_cell_is_refused(name, cell, reason):
+    forged = items.join((items.split(COLUMNS, ITEM) | {name: cell}).values())
+    with pytest.raises(MalformedSubmissionError, match=f"item 1: .*{reason}"):
+        items.check(COLUMNS, [ITEM, forged])
 
 
-def test_campaign_item_schema_is_accepted():
-    policy = ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10)
-    data = items.pack(policy, [Item(b"abcd", 1)])
-    assert data == items.pack(DIGITS, [Item(b"abcd", 1)])
-    assert items.unpack(data, schema=policy).schema == DIGITS
-    with pytest.raises(MalformedSubmissionError, match="schema mismatch"):
-        items.unpack(data, schema=FLOATS)
+@given(st.integers(0, len(ITEM)), st.integers(0, 4), st.binary(max_size=4))
+def test_changed_bytes_are_refused_or_are_another_row(start, removed, inserted):
+    changed = ITEM[:start] + inserted + ITEM[start + removed :]
+    try:
+        row = items.decode(COLUMNS, changed)
+    except InvalidDataError:
+        return
+    assert (changed == ITEM) == all(np.array_equal(row[name], ROW[name]) for name in ROW)
 
 
 @pytest.mark.parametrize(
     ("data", "reason"),
     [
         (b"", "dag-cbor"),
-        (_payload()[:-1], "dag-cbor"),
-        (_payload() + b"\x00", "dag-cbor"),
+        (items.pack([b"a"])[:-1], "dag-cbor"),
+        (items.pack([b"a"]) + b"\x00", "dag-cbor"),
         (b"\xa1\x65items\x9b" + b"\xff" * 8, "dag-cbor"),
         (dag.encode([1, 2]), "wrong fields"),
-        (_payload(more=1), "wrong fields"),
-        (_payload(schema={"dtype": "u1"}), "wrong fields"),
-        (_payload(schema=DIGITS.to_node() | {"dtype": "f8"}), "dtype"),
-        (_payload(schema=DIGITS.to_node() | {"dtype": ["u1"]}), "dtype"),
-        (_payload(schema=DIGITS.to_node() | {"shape": []}), "shape"),
-        (_payload(schema=DIGITS.to_node() | {"shape": [2, -2]}), "shape"),
-        (_payload(schema=DIGITS.to_node() | {"shape": [2**40, 2**40]}), "shape"),
-        (_payload(schema=DIGITS.to_node() | {"shape": [True]}), "shape"),
-        (_payload(schema=DIGITS.to_node() | {"shape": "ab"}), "shape"),
-        (_payload(schema=DIGITS.to_node() | {"scale": 0}), "scale"),
-        (_payload(schema=DIGITS.to_node() | {"scale": "1"}), "scale"),
-        (_payload(schema=DIGITS.to_node() | {"classes": 0}), "classes"),
-        (_payload(entries=[]), "0 items"),
-        (_payload(entries={"a": 1}), "items"),
-        (_payload(entries=[[b"abcd", 1]] * 11), "11 items"),
-        (_payload(entries=[[b"x" * 2000, 1]]), "bytes"),
+        (dag.encode({"items": [b"a"], "more": 1}), "wrong fields"),
+        (dag.encode({"items": []}), "0 items"),
+        (dag.encode({"items": {"a": 1}}), "not a list"),
+        (dag.encode({"items": [b"a", "a"]}), "byte strings"),
+        (items.pack([b"a"] * 11), "11 items"),
+        (items.pack([b"x" * 2000]), "bytes"),
     ],
 )
 def test_malformed_payloads_are_rejected_with_the_reason(data, reason, monkeypatch):
@@ -77,62 +129,8 @@ def test_malformed_payloads_are_rejected_with_the_reason(data, reason, monkeypat
         items.unpack(data, max_items=10)
 
 
-@pytest.mark.parametrize(
-    ("entries", "bad"),
-    [
-        ([[b"abcd", 1], [b"abc", 1], [b"abcde", 1]], (1, 2)),
-        ([[b"abcd", 10], [b"abcd", 0], [b"abcd", -1]], (0, 2)),
-        ([[b"abcd", 1], [b"abcd"]], (1,)),
-        ([[b"abcd", 1], ["abcd", 1]], (1,)),
-        ([[b"abcd", True]], (0,)),
-        ([[b"abcd", 1], 5], (1,)),
-    ],
-)
-def test_invalid_items_are_reported(entries, bad):
-    with pytest.raises(MalformedSubmissionError) as caught:
-        items.unpack(_payload(entries=entries))
-    assert named_items(caught.value) == bad
-
-
-def test_non_finite_features_are_reported():
-    rows = np.zeros((4, 3), dtype="<f4")
-    rows[1, 2] = np.nan
-    rows[3, 0] = np.inf
-    entries = [[row.tobytes(), 0] for row in rows]
-    with pytest.raises(MalformedSubmissionError, match="finite") as caught:
-        items.unpack(_payload(FLOATS.to_node(), entries))
-    assert named_items(caught.value) == (1, 3)
-    assert len(items.unpack(_payload(FLOATS.to_node(), entries), check_items=False).items) == 4
-
-
-@given(st.binary(max_size=80))
-def test_arbitrary_bytes_are_rejected(data):
-    with pytest.raises(MalformedSubmissionError):
-        items.unpack(data)
-
-
 def test_a_small_payload_cannot_become_a_huge_object():
     count = 200_000
-    bomb = b"\xa2\x65items\x9a" + count.to_bytes(4, "big") + b"\x80" * count
+    bomb = b"\xa1\x65items\x9a" + count.to_bytes(4, "big") + b"\x80" * count
     with pytest.raises(MalformedSubmissionError, match="too many"):
         items.unpack(bomb, max_items=1000)
-
-
-def test_item_hash_separates_features_and_labels():
-    hashes = {
-        items.item_hash(Item(features, label))
-        for features in (b"", b"a", b"\x00a")
-        for label in (0, 1, -1, 2**63, 2**200)
-    }
-    assert len(hashes) == 15
-
-
-def test_arrays_to_items_and_back():
-    features = np.arange(8, dtype=np.float64).reshape(2, 2, 2)
-    labels = np.array([3, 4])
-    made = from_arrays(DIGITS, features, labels)
-    again, same = items.to_arrays(DIGITS, made)
-    assert again.dtype == np.float32
-    assert same.dtype == np.int64
-    np.testing.assert_array_equal(again, (features / 16).astype(np.float32))
-    np.testing.assert_array_equal(same, labels)

@@ -6,9 +6,6 @@ import pytest
 
 from hydra_node.datasets import exporting
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.readers import ReadOptions
-from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_schema
 from tests.support.ipfs.datasets import create, named_values, write_files
 
 
@@ -133,12 +130,6 @@ def test_fractions_are_no_classes(read):
 def test_recordings_with_transcripts_are_not_read_as_text(tmp_path):
     with pytest.raises(InvalidDataError, match="speech"):
         create(write_files(tmp_path, {"1.wav": "RIFF", "1.txt": "hello"}))
-
-
-def test_a_campaign_needs_one_class_per_item(tmp_path):
-    path = write_files(tmp_path, {"a.csv": "a,label\n1,0.5\n"})
-    with open_table(path, ReadOptions(), print) as table, pytest.raises(InvalidDataError, match="one class per item"):
-        infer_schema(table)
 
 
 @pytest.mark.parametrize("null", ["NaN", "nan", "NULL", "null", "<NA>", "#N/A", "\\N"])

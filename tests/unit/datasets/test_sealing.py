@@ -5,12 +5,13 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
 
 from hydra_node.datasets import items, sealing
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.datasets.sealing import Keys
-from tests.support.items import from_arrays
+from tests.support.items import array_view, from_arrays
 
-SCHEMA = items.Schema("u1", (2, 2), 16, 10)
-ITEMS = from_arrays(SCHEMA, np.arange(20).reshape(5, 2, 2), np.arange(5))
+VIEW = array_view((2, 2), classes=10, scale=16)
+ITEMS = from_arrays(VIEW, np.arange(20).reshape(5, 2, 2), np.arange(5))
 
 
 @pytest.fixture
@@ -20,7 +21,7 @@ def keys():
 
 @pytest.fixture
 def sealed(keys):
-    return sealing.unpack(sealing.seal(SCHEMA, ITEMS, keys), schema=SCHEMA)
+    return sealing.unpack(sealing.seal(VIEW.columns, ITEMS, keys))
 
 
 def test_master_key_decrypts_all_items(sealed, keys):
@@ -36,15 +37,21 @@ def test_item_keys_decrypt_only_their_items(sealed, keys):
 
 
 def test_payload_contains_no_plaintext(keys):
-    data = sealing.seal(SCHEMA, ITEMS, keys)
-    assert not any(item.features in data for item in ITEMS)
+    data = sealing.seal(VIEW.columns, ITEMS, keys)
+    assert not any(VIEW.content(item) in data for item in ITEMS)
     assert sealing.is_sealed(data)
-    assert not sealing.is_sealed(items.pack(SCHEMA, ITEMS))
+    assert not sealing.is_sealed(items.pack(ITEMS))
+
+
+def test_the_size_of_a_box_gives_away_no_value(keys):
+    columns = Column("text", "text", shape=(50,)), Column("ill", "category", "label", names=("no", "yes"))
+    rows = {"text": "", "ill": "no"}, {"text": "a" * 50, "ill": "yes"}
+    assert len({len(sealing.seal(columns, [items.encode(columns, row)], keys)) for row in rows}) == 1
 
 
 def test_sealing_is_deterministic(keys):
-    assert sealing.seal(SCHEMA, ITEMS, keys) == sealing.seal(SCHEMA, ITEMS, keys)
-    assert sealing.seal(SCHEMA, ITEMS, keys) != sealing.seal(SCHEMA, ITEMS, Keys.new())
+    assert sealing.seal(VIEW.columns, ITEMS, keys) == sealing.seal(VIEW.columns, ITEMS, keys)
+    assert sealing.seal(VIEW.columns, ITEMS, keys) != sealing.seal(VIEW.columns, ITEMS, Keys.new())
 
 
 def test_wrong_key_is_rejected(sealed):
@@ -55,7 +62,7 @@ def test_wrong_key_is_rejected(sealed):
 def test_tampered_ciphertext_is_rejected(sealed, keys):
     box = bytearray(sealed.boxes[0])
     box[-1] ^= 1
-    changed = sealing.SealedPayload(SCHEMA, (bytes(box), *sealed.boxes[1:]))
+    changed = sealing.SealedPayload((bytes(box), *sealed.boxes[1:]))
     with pytest.raises(WrongKeyError, match="ciphertext is invalid"):
         changed.open(keys)
 
@@ -66,7 +73,7 @@ def test_tampered_ciphertext_is_rejected(sealed, keys):
 def test_malformed_payloads_are_rejected(sealed, change):
     from hydra_node.ipfs.ipld import dag
 
-    data = dag.encode({"schema": SCHEMA.to_node(), "boxes": change(list(sealed.boxes))})
+    data = dag.encode({"boxes": change(list(sealed.boxes))})
     with pytest.raises(MalformedSubmissionError, match="box"):
         sealing.unpack(data)
 

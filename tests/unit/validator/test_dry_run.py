@@ -2,7 +2,6 @@
 
 import json
 import struct
-from dataclasses import replace
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
@@ -11,11 +10,11 @@ import numpy as np
 import pytest
 from typer.testing import CliRunner
 
+from hydra_node.datasets import items
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_validator.campaign.local import LocalCampaign
 from hydra_validator.cli import app
-from hydra_validator.scoring.rows import find_faults
 from tests.support.commands import save
 
 
@@ -110,8 +109,8 @@ def test_a_table_row_has_only_one_encoding(tmp_path: Path, size: float, color: b
     (tmp_path / "a.csv").write_text("size,color,label\n0.1,red,cat\n,blue,dog\n0.6,,dog\n")
     with open_table(tmp_path / "a.csv", ReadOptions(), print) as table:
         found = LocalCampaign.from_table(table)
-    forged = replace(found.reference[0], features=struct.pack("<f192s", size, color))
-    assert find_faults([*found.reference, forged], found.schema) == ["", "", "", "not-canonical"]
+    forged = items.join([struct.pack("<d", size), color, b"cat"])
+    assert list(map(found.view.is_well_formed, [*found.reference, forged])) == [True, True, True, False]
 
 
 @pytest.mark.slow

@@ -127,7 +127,7 @@ def score_campaign(
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
     # These take seconds to import, and a validator needs them only in its sandboxes.
-    from hydra_validator.scoring.encoders import fit_encoder
+    from hydra_validator.scoring.encoders import MODALITIES, fit_encoder
     from hydra_validator.scoring.scorer import Scorer
     from hydra_validator.scoring.unread import UnreadScorer
 
@@ -138,12 +138,12 @@ def score_campaign(
 
     # Learn from the reference.
     known = in_random_order(view, reference)
-    encoder = fit_encoder(view, models, known, seed)
     scorer: Scorer | UnreadScorer
-    if encoder is None:
+    if view.modality not in MODALITIES:
         scorer = UnreadScorer(view, set(map(view.content, known)))
         encode = scorer.encode
     else:
+        encoder = fit_encoder(view, models, known, seed)
         scorer = Scorer.fit(known, encoder, Abstention.of(view, reference, languages), seed)
         encode = encoder.encode
 

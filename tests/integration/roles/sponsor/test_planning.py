@@ -20,7 +20,7 @@ from hydra_node.compute.engine import profiler
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.engine.model import FlatModel
 from hydra_node.compute.inputs import open_program, open_samples
-from hydra_node.datasets import dates, images, items, records, sharded
+from hydra_node.datasets import dates, images, items, sharded
 from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.columns import Column, DateOrder
 from hydra_node.errors import HydraError
@@ -435,10 +435,12 @@ def test_a_model_learns_weekends_from_dates_although_a_declared_class_stayed_emp
 
 def test_a_model_learns_from_categories_that_contributors_added(ipfs, tmp_path):
     columns = (Column("country", "category", names=("Peru",), shape=(8,)), LABEL)
-    rows, schema = [{"country": "Ecuador"}, {"country": "Chile"}], items.Schema("u1", (8,), 1, 2)
-    found = [items.Item(records.encode(columns, row), label) for label, row in enumerate(rows)] * 10
-    entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(20)))
-    cid = save(ipfs, Manifest(schema=schema, columns=columns, license="", rule="", entries=(entry,)))
+    rows = [{"country": "Ecuador"}, {"country": "Chile"}]
+    found = [
+        items.encode(columns, row | {columns[1].name: columns[1].names[label]}) for label, row in enumerate(rows)
+    ] * 10
+    entry = entry_of(ipfs.add(items.pack(found)), 1, tuple(range(20)))
+    cid = save(ipfs, Manifest(columns=columns, license="", rule="", entries=(entry,)))
     options = TrainingOptions(lr=0.05)
     spec = store_program(ipfs, draft_model(ipfs, "mlp", cid, options, print), options)
     export.write_folder(ipfs, train(ipfs, spec)[0], tmp_path / "out")

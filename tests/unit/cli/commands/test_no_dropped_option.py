@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from typer.core import TyperOption
 from typer.testing import CliRunner
 
@@ -17,7 +16,8 @@ from hydra_node.devnet.network import Devnet
 from hydra_node.errors import HydraError
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
-from hydra_node.protocol.campaigns.reading import infer_schema
+from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.cli import app as validator
 from tests.support.submissions import read_items
 from tests.unit.cli.commands.test_help import COMMANDS
@@ -81,9 +81,9 @@ def test_an_option_without_effect_is_refused(app: Any, arguments: str, reason: s
 
 def test_a_column_that_a_campaign_does_not_read_cannot_be_named() -> None:
     with open_table("texts.json", ReadOptions(), print) as table:
-        schema = ItemSchema.from_dict(infer_schema(table))
+        view = RowView(infer_columns(table))
     with pytest.raises(HydraError, match="--label has no effect"):
-        read_items(Path("texts.json"), schema, ReadOptions(label="note"))
+        read_items(Path("texts.json"), view, ReadOptions(label="note"))
 
 
 def test_the_keys_of_a_job_file_that_flags_replace_are_known() -> None:

@@ -14,10 +14,11 @@ from hydra_node.ipfs.errors import InvalidCidError, MalformedNodeError
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from tests.support.ipfs.files import import_file
+from tests.support.items import array_view, raw_item
 
 LONG_DIGEST = bytes((1, Multicodec.RAW, 0x12, 33)) + bytes(33)
 LEAF = Cid.of(Multicodec.RAW, b"leaf")
-SCHEMA, ITEMS = items.Schema("f4", (1,), 0.5, 2), [items.Item(bytes(4), 1)]
+VIEW, ITEMS = array_view((4,), classes=2), [raw_item(bytes(4), 1)]
 HASHES = [codec.code for codec in multicodec.table(tag="multihash")]
 
 
@@ -88,7 +89,7 @@ def test_unixfs_nodes(block):
         assert all(isinstance(link.name, str) for link in unixfs.list_directory(cid, block))
 
 
-@given(st.binary() | mutations(items.pack(SCHEMA, ITEMS), sealing.seal(SCHEMA, ITEMS, sealing.Keys(bytes(32)))))
+@given(st.binary() | mutations(items.pack(ITEMS), sealing.seal(VIEW.columns, ITEMS, sealing.Keys(bytes(32)))))
 def test_payloads(data):
     with contextlib.suppress(MalformedNodeError):
         dag.decode(data)

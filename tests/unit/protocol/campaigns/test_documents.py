@@ -8,7 +8,6 @@ from unittest.mock import MagicMock
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import items, merkle
 from hydra_node.datasets.errors import InvalidDataError
@@ -17,12 +16,13 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
+from tests.support.items import array_view
 from tests.support.submissions import prepare
 
 POLICY = CampaignPolicy(
     price_wei=10**22,
     title="digits",
-    item_schema=ItemSchema(dtype="u1", shape=(2, 2), scale=16, classes=10),
+    columns=array_view((2, 2), classes=10, scale=16).columns,
     reference="bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy",
     license="CC0-1.0",
     consent="it is mine",
@@ -52,7 +52,11 @@ def test_policy_hash_mismatch_is_rejected() -> None:
         ({"wants": [{"conditions": []}]}, "wants.0.conditions"),
         ({"title": ""}, "title"),
         ({"surprise": 1}, "surprise"),
-        ({"item_schema": {"dtype": "f8", "shape": [2], "scale": 1, "classes": 2}}, "item_schema.dtype"),
+        ({"columns": [{"name": "a", "kind": "array", "shape": [2], "dtype": "f8"}]}, "invalid dtype"),
+        ({"columns": [{"name": "a", "kind": "text"}]}, "cannot collect text"),
+        ({"columns": [{"name": "a", "kind": "image", "shape": [1, 9999]}]}, "an item could have"),
+        ({"columns": [{"name": "a", "kind": "number", "role": "prompt"}]}, "cannot have the role"),
+        ({"columns": [{"name": "a", "kind": "number", "role": "unused"}]}, "no job can train"),
     ],
 )
 def test_a_malformed_policy_names_the_field(change: dict[str, object], named: str) -> None:

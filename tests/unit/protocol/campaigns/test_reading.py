@@ -6,14 +6,14 @@ import json
 import numpy as np
 import pyarrow.parquet as pq
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import ExifTags, Image
 
 from hydra_node.datasets import campaign_manifest, exporting, features, images, items, sharded
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_schema, table_cells
+from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.protocol.campaigns.view import RowView
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 from tests.support.submissions import read_items
 
@@ -23,13 +23,11 @@ TEXTS = {"a.csv": "text,label\nhello,cat\nbye,dog\n"}
 
 def collected(folder, reference, submission, **choices):
     with open_table(write_files(folder / "reference", reference), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table, **choices))
-    found = read_items(write_files(folder / "submission", submission), schema, report=print)
+        view = RowView(infer_columns(table, **choices))
+    found = read_items(write_files(folder / "submission", submission), view, report=print)
     ipfs = Memory()
-    entry = entry_of(ipfs.add(items.pack(schema, found)), 1, tuple(range(len(found))))
-    manifest = campaign_manifest.Manifest(
-        schema=items.Schema.of(schema), columns=schema.typed_columns(), license="", rule="", entries=(entry,)
-    )
+    entry = entry_of(ipfs.add(items.pack(found)), 1, tuple(range(len(found))))
+    manifest = campaign_manifest.Manifest(columns=view.columns, license="", rule="", entries=(entry,))
     return sharded.open_dataset(ipfs, campaign_manifest.save(ipfs, manifest))
 
 
@@ -69,11 +67,11 @@ def test_a_flood_of_names_is_exported_in_full_and_does_not_crowd_out_a_real_grou
 def test_table_cells(tmp_path, rows, numbers, names):
     lines = "\n".join(json.dumps(row | {"label": label}) for label, row in enumerate(rows))
     with open_table(write_files(tmp_path, {"a.jsonl": lines}), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table))
-    found = table_cells(schema, read_items(tmp_path, schema))
+        view = RowView(infer_columns(table))
+    found = view.table(read_items(tmp_path, view))
     np.testing.assert_array_equal(found[0], np.array(numbers, np.float32), strict=True)
     assert found[1].tolist() == names
-    assert [part.shape for part in table_cells(schema, [])] == [(0, len(numbers[0])), (0, len(names[0]))]
+    assert [part.shape for part in view.table([])] == [(0, len(numbers[0])), (0, len(names[0]))]
 
 
 def test_columns_and_classes_are_matched_by_name(tmp_path, capsys):
@@ -87,25 +85,9 @@ def test_texts_stay_texts(tmp_path):
     assert found == {"text": ["né là"], "label": ["dog"]}
 
 
-@pytest.mark.parametrize(
-    "row",
-    [
-        {"text": "né là"},
-        {"prompt": "two and two?", "completion": "four"},
-        {"messages": [{"role": role, "content": f"{role}\nspeaks"} for role in ("system", "user", "assistant")]},
-    ],
-)
-def test_unlabeled_texts_and_conversations_keep_their_form(tmp_path, row):
-    files = {"a.jsonl": json.dumps(row)}
-    assert accepted(tmp_path, files, files) == {name: [value] for name, value in row.items()}
-
-
-@pytest.mark.parametrize(
-    ("role", "content", "reason"), [("tool", "hi", "the roles are tool"), ("assistant", "\2", "control character")]
-)
-def test_conversations_that_cannot_be_encoded_are_rejected(tmp_path, role, content, reason):
-    files = {"a.jsonl": json.dumps({"messages": [{"role": role, "content": content}]})}
-    with pytest.raises(InvalidDataError, match=f"line 1.*{reason}"):
+def test_a_conversation_without_a_reply_is_rejected(tmp_path):
+    files = {"a.jsonl": json.dumps({"messages": [{"role": "tool", "content": "hi"}]})}
+    with pytest.raises(InvalidDataError, match=r"line 1.*the roles are tool"):
         accepted(tmp_path, files, files)
 
 
@@ -115,9 +97,9 @@ def test_photos_lose_their_location(tmp_path):
     Image.new("RGB", (8, 8)).save(file, "JPEG", exif=exif)
     photos = {"cat/a.jpg": file.getvalue(), "dog/a.jpg": file.getvalue()}
     with open_table(write_files(tmp_path, photos), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table))
+        view = RowView(infer_columns(table))
     assert b"my home" in file.getvalue()
-    assert [item.features for item in read_items(tmp_path, schema)] == [bytes(64)] * 2
+    assert [view.content(item) for item in read_items(tmp_path, view)] == [b"\x08\0\x08\0" + bytes(64)] * 2
 
 
 def test_images_are_resized_and_stay_images(tmp_path, capsys):
@@ -125,7 +107,7 @@ def test_images_are_resized_and_stay_images(tmp_path, capsys):
     found = accepted(tmp_path, reference, {"dog/a.png": picture("blue", (40, 30))})
     image = images.decode(found["image"][0])
     assert (image.size, image.getpixel((0, 0)), found["label"]) == ((8, 6), (0, 0, 255), ["dog"])
-    assert "resized 1 image(s) to the campaign's 8 x 6" in capsys.readouterr().out
+    assert "shrank 1 image(s) to the campaign's 8 pixels" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
@@ -141,11 +123,6 @@ def test_images_are_resized_and_stay_images(tmp_path, capsys):
 def test_mismatches_are_rejected(tmp_path, reference, submission, reason):
     with pytest.raises(InvalidDataError, match=reason):
         accepted(tmp_path, reference, {"b.csv": submission})
-
-
-def test_columns_must_match_the_item_shape():
-    with pytest.raises(ValueError, match="do not match"):
-        ItemSchema(dtype="u1", shape=(2,), scale=1, classes=2, columns=({"name": "a", "kind": "number"},))
 
 
 @pytest.mark.parametrize("letter", "aகአ好")

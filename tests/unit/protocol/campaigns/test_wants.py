@@ -1,14 +1,13 @@
 """A wanted group has the members and the pay that its sponsor meant."""
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
-from hydra_node.datasets.items import Item, item_bytes
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.coverage import describe_groups
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.campaigns.reference import note_wants
 from tests.support.ipfs.datasets import picture, write_files
@@ -22,8 +21,8 @@ PHOTOS = {name: picture(name[2:-4], (32, 32)) for name in ("a/black.png", "a/nav
 
 def read(folder, files):
     with open_table(write_files(folder, files), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table))
-        return schema, to_items(table, schema)
+        view = RowView(infer_columns(table))
+        return view, to_items(table, view.columns)
 
 
 @pytest.mark.parametrize(
@@ -51,9 +50,9 @@ def read(folder, files):
     ],
 )
 def test_members_and_pay(tmp_path, files, option, members, extra):
-    schema, found = read(tmp_path, files)
-    wants = parse_wants([option], schema)
-    assert [i for i, groups in enumerate(find_groups(schema, wants, found)) if schema.classes in groups] == members
+    view, found = read(tmp_path, files)
+    wants = parse_wants([option], view)
+    assert [i for i, groups in enumerate(find_groups(view, wants, found)) if view.classes in groups] == members
     assert wants[0].extra_percent == extra
 
 
@@ -82,30 +81,23 @@ def test_mistakes_are_explained(tmp_path, files, option, reason):
         parse_wants([option], read(tmp_path, files)[0])
 
 
-@pytest.mark.parametrize(("files", "option"), [(TABLE, "age>1"), (TEXTS, "mentions=a"), (PHOTOS, "brightness<9")])
-def test_malformed_items_do_not_stop_the_count(tmp_path, files, option):
-    schema, found = read(tmp_path, files)
-    hostile = [Item(b"", 0), Item(found[0].features, 2**70), Item(b"\xff" * item_bytes(schema), 0)]
-    assert list(find_groups(schema, parse_wants([option], schema), hostile)) == [[], [], [0]]
-
-
 @pytest.mark.parametrize(("option", "note"), [("brightness<60", "not paid extra"), ("brightness<60 +9%", "WARNING")])
 def test_sponsors_learn_that_photos_can_be_darkened(tmp_path, capsys, option, note):
-    schema, found = read(tmp_path, PHOTOS)
-    note_wants(print, schema, parse_wants([option], schema), found)
+    view, found = read(tmp_path, PHOTOS)
+    note_wants(print, view, parse_wants([option], view), found)
     assert note in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(("option", "is_doubted"), [("label=retired", False), ("home=Preu", True)])
 def test_a_declared_class_is_no_spelling_mistake(tmp_path, capsys, option, is_doubted):
     with open_table(write_files(tmp_path, TABLE), ReadOptions(), print) as table:
-        schema = ItemSchema(**infer_schema(table, wants=[option]))
-        note_wants(print, schema, parse_wants([option], schema), to_items(table, schema))
+        view = RowView(infer_columns(table, wants=[option]))
+        note_wants(print, view, parse_wants([option], view), to_items(table, view.columns))
     assert ("check the spelling" in capsys.readouterr().out) == is_doubted
 
 
 def test_the_row_of_a_wanted_class_shows_its_bonus(tmp_path):
-    schema, _ = read(tmp_path, PHOTOS)
-    wants = parse_wants(["class=a +30%", "class=a +10%", "class=b,brightness<9 +20%"], schema)
-    rows = describe_groups(schema, wants, [(0, 2, None, None), (1, 1, None, None)])
+    view, _ = read(tmp_path, PHOTOS)
+    wants = parse_wants(["class=a +30%", "class=a +10%", "class=b,brightness<9 +20%"], view)
+    rows = describe_groups(view, wants, [(0, 2, None, None), (1, 1, None, None)])
     assert {row.group: row.extra_percent for row in rows} == {"a": 30, "b": 0}

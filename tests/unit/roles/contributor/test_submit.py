@@ -20,7 +20,7 @@ from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter
 from tests.support.events import FakeHistory, fast_poller
 
 WALLET = Wallet.create()
-PAYLOAD = items.pack(items.Schema("u1", (1,), 1, 1), [items.Item(b"a", 0)])
+PAYLOAD = items.pack([b"a"])
 SEALED = PreparedSubmission(PAYLOAD, bytes(32), 1, bytes(32), bytes(32), sealed=True)
 
 
@@ -53,7 +53,7 @@ async def test_another_machine_resumes_a_submission_unless_it_was_revoked(tmp_pa
 
 
 def test_no_other_wallet_network_or_data_shares_a_salt_or_a_key(tmp_path: Path) -> None:
-    other_data = items.pack(items.Schema("u1", (1,), 1, 1), [items.Item(b"b", 0)])
+    other_data = items.pack([b"b"])
     cases = [
         (client_of(), SEALED),
         (client_of(Wallet.create()), SEALED),

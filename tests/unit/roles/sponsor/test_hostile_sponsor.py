@@ -6,11 +6,11 @@ import pytest
 from markdown_it import MarkdownIt
 
 from hydra_node.cli.console.output import Output
-from hydra_node.datasets.items import Schema
 from hydra_node.gateway.data import examples
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.models.recipe import Task, TransformersRecipe
 from hydra_node.roles.sponsor.jobs import model_card, trained_model
+from tests.support.items import array_view
 from tests.support.training.digits import digits_spec
 
 JUNK = b"not a payload"
@@ -39,4 +39,4 @@ def test_a_malformed_reference_is_no_failure_that_a_gateway_would_retry():
         def cat(self, *_args, **_options):
             return JUNK
 
-    assert examples._read(Source(), str(CID), Schema("u1", (32, 32), 255, 2)) == []
+    assert examples._read(Source(), str(CID), array_view((32, 32), classes=2)) == []

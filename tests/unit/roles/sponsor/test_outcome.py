@@ -2,12 +2,12 @@
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_node.roles.sponsor.jobs.evaluate import groups, records, statistics, wanted, wording
 from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows
@@ -75,16 +75,16 @@ def test_every_suggested_want_selects_exactly_its_rows_in_a_campaign(tmp_path, d
     lines = [f"{dose(n)},{homes[n % 3]},{('<=50K', '>50K')[n % 2]}" for n in range(40)]
     (tmp_path / "rows.csv").write_text("\n".join(["dose,home town,label", *lines]))
     with open_table(tmp_path / "rows.csv", ReadOptions(), print) as table:
-        schema = ItemSchema.from_dict(infer_schema(table))
-        found = to_items(table, schema)
+        view = RowView(infer_columns(table))
+        found = to_items(table, view.columns)
         rows = HoldoutRows.read(table, list(table.infer_columns(keep_unused=False).values()))
         _, *parts = groups.divide(
             range(40), groups.by_name("label", rows.classes), rows.groupings(["dose", "home town"])
         )
     assert len(parts) == (4 + 3 + 2) + (4 * 3 + 4 * 2 + 3 * 2)
     for part in parts:
-        wants = parse_wants(wanted.suggest([(part.conditions, Estimate(0, 0, 0.1))], 1, rows.trained), schema)
-        members = [row for row, numbers in enumerate(find_groups(schema, wants, found)) if schema.classes in numbers]
+        wants = parse_wants(wanted.suggest([(part.conditions, Estimate(0, 0, 0.1))], 1, rows.trained), view)
+        members = [row for row, numbers in enumerate(find_groups(view, wants, found)) if view.classes in numbers]
         assert members == part.rows
 
 

@@ -13,7 +13,6 @@ from typer.testing import CliRunner
 
 from hydra_node import Client
 from hydra_node.cli.main import app
-from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
@@ -96,7 +95,7 @@ def test_an_unpaid_item_cannot_be_restored(tmp_path: Path, ledger: ReviewStore) 
 
 
 def test_a_malformed_item_has_no_content(tmp_path: Path) -> None:
-    assert texts(tmp_path).decode(Item(b"short", 99)) is None
+    assert texts(tmp_path).decode(b"short") is None
 
 
 def test_a_date_is_shown_as_a_date(tmp_path: Path, ledger: ReviewStore) -> None:

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
@@ -17,12 +16,13 @@ from hydra_validator.scoring.coherence import word_salad
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.items import array_view, make_item, text_view
+from tests.support.validator.digits_campaign import VIEW, cast
 
 CAST = cast(1)
-COMMON = [item for item in CAST.submissions[0].items if item.label < 5]
-THIN = [item for item in CAST.submissions[0].items if item.label >= 5]
-TEXTS = ItemSchema(modality="text", dtype="u1", shape=(400,), scale=1, classes=2)
+COMMON = [item for item in CAST.submissions[0].items if VIEW.label(item) < 5]
+THIN = [item for item in CAST.submissions[0].items if VIEW.label(item) >= 5]
+TEXTS = text_view(400, classes=2)
 ENGLISH = (
     "the farmer children teacher market water river morning evening buys sells carries brings new old big small with "
     "from their food school road house rain every because village doctor walks quickly and to"
@@ -37,13 +37,13 @@ def score(
     *lots: Sequence[Item], examples: int = 3, standing: Standing = Standing.STRANGER
 ) -> Sequence[SubmissionScore]:
     """Score against a reference with only a few examples of the digits from 5 to 9."""
-    reference = [item for item in CAST.submissions[1].items if item.label < 5]
+    reference = [item for item in CAST.submissions[1].items if VIEW.label(item) < 5]
     for label in range(5, 10):
-        reference += [item for item in CAST.reference if item.label == label][:examples]
+        reference += [item for item in CAST.reference if VIEW.label(item) == label][:examples]
     entries = [
         RevealedSubmission(number, str(number), tuple(lot), standing=standing) for number, lot in enumerate(lots)
     ]
-    return score_campaign(reference, entries, SCHEMA, seed=1, wants=parse_wants(["class=7"], SCHEMA)).submissions
+    return score_campaign(reference, entries, VIEW, seed=1, wants=parse_wants(["class=7"], VIEW)).submissions
 
 
 def prices(entry: SubmissionScore) -> float:
@@ -51,13 +51,13 @@ def prices(entry: SubmissionScore) -> float:
 
 
 def with_thin_labels(lot: Sequence[Item]) -> list[Item]:
-    return [replace(item, label=5 + place % 5) for place, item in enumerate(lot)]
+    return [VIEW.with_label(item, 5 + place % 5) for place, item in enumerate(lot)]
 
 
 @pytest.mark.parametrize("examples", [0, 3])
 def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
     junk = [with_thin_labels(lot[:60]) for lot in (COMMON[60:], THIN[60:], CAST.submissions[2].items)]
-    diluted = THIN[120:] + [replace(item, label=(item.label + 1) % 5) for item in COMMON[120:150]]
+    diluted = THIN[120:] + [VIEW.with_label(item, (VIEW.label(item) + 1) % 5) for item in COMMON[120:150]]
     common, thin, *cheats = score(COMMON[:60], THIN[:60], *junk, diluted, examples=examples)
     assert not common.unchecked and len(thin.unchecked) >= 57
     assert 0.9 <= prices(thin) <= 1, "a stranger earns no bonus, although a class is wanted"
@@ -65,14 +65,16 @@ def test_thin_classes_earn_the_price_but_are_no_shelter(examples: int) -> None:
 
 
 def test_three_examples_expose_swapped_labels() -> None:
-    (swapped,) = score([replace(item, label=5 + (item.label + 1) % 5) for item in THIN[:60]])
+    (swapped,) = score([VIEW.with_label(item, 5 + (VIEW.label(item) + 1) % 5) for item in THIN[:60]])
     assert swapped.score == 0
 
 
 def test_the_invited_may_contradict_the_reference_but_not_send_copies_or_noise() -> None:
-    renamed = [replace(item, label=2) for item in COMMON if item.label == 1]
-    careless = [item for item in COMMON if item.label != 1]
-    careless[:20] = [replace(item, label=(item.label + 1 + place % 4) % 5) for place, item in enumerate(careless[:20])]
+    renamed = [VIEW.with_label(item, 2) for item in COMMON if VIEW.label(item) == 1]
+    careless = [item for item in COMMON if VIEW.label(item) != 1]
+    careless[:20] = [
+        VIEW.with_label(item, (VIEW.label(item) + 1 + place % 4) % 5) for place, item in enumerate(careless[:20])
+    ]
     lots = THIN[:60], renamed, careless, THIN[:60], with_thin_labels(CAST.submissions[2].items)
     thin, believed, corrected, copies, noise = score(*lots, standing=Standing.INVITED)
     assert prices(thin) > 1.3 and thin.extra
@@ -88,8 +90,7 @@ def sentences(words: Sequence[str], count: int, space: str = " ", length: int = 
 
 def score_texts(*lots: Sequence[str], declared: Sequence[str]) -> Sequence[SubmissionScore]:
     reference, *others = (
-        tuple(Item(text.encode().ljust(400, b"\0"), 0) for text in lot)
-        for lot in (sentences(ENGLISH.split(), 100), *lots)
+        tuple(make_item(TEXTS, text) for text in lot) for lot in (sentences(ENGLISH.split(), 100), *lots)
     )
     entries = [RevealedSubmission(number, str(number), lot) for number, lot in enumerate(others)]
     return score_campaign(reference, entries, TEXTS, seed=1, languages=declared).submissions
@@ -123,24 +124,25 @@ def test_the_languages_of_a_reference_and_of_short_texts_are_found() -> None:
 def test_rows_of_a_thin_class_do_not_excuse_shuffled_rows_of_the_others() -> None:
     draw = np.random.default_rng(1)
 
+    view = array_view((8,), classes=3, dtype="float32")
+
     def rows(count: int, classes: list[int], *, is_shuffled: bool = False) -> tuple[Item, ...]:
         labels = draw.choice(classes, count)
         related = draw.normal(size=(count, 1)) + 0.4 * draw.normal(size=(count, 7))
         cells = np.column_stack(
             [draw.normal(3 * labels, 0.5), draw.permuted(related, axis=0) if is_shuffled else related]
         )
-        return tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(cells, labels, strict=True))
+        return tuple(make_item(view, row, int(label)) for row, label in zip(cells, labels, strict=True))
 
     lot = RevealedSubmission(0, "", rows(30, [0, 1], is_shuffled=True) + rows(100, [2]))
-    schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=3)
-    assert score_campaign(rows(500, [0, 1]), [lot], schema, seed=1).score == 0
+    assert score_campaign(rows(500, [0, 1]), [lot], view, seed=1).score == 0
 
 
 def test_a_dialect_may_read_backward_more_often_than_familiar_words() -> None:
     def read(backward: int, unknown_words: int) -> Rows:
         features = np.zeros((100, 1), np.int8)
         texture = np.array([[-1.0 if place < backward else 1.0, 10, unknown_words, 0] for place in range(100)])
-        rows = Rows.of([Item(b"", 0)] * 100, features, features, [None] * 100)
+        rows = Rows.of(np.zeros(100, np.int64), features, features, [None] * 100)
         return replace(rows, texture=texture, language=np.full(100, "en", object))
 
     reference = read(backward=2, unknown_words=1)

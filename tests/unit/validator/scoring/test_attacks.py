@@ -9,7 +9,7 @@ import pytest
 
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, Cast, cast, items
+from tests.support.validator.digits_campaign import VIEW, Cast, cast, items
 
 Array = np.ndarray
 SPARE = 150
@@ -18,15 +18,15 @@ QUERIES = 200
 
 def pixels(found: Sequence[Item]) -> tuple[Array, Array]:
     return (
-        np.array([np.frombuffer(item.features, np.uint8) for item in found], dtype=np.float64),
-        np.array([item.label for item in found]),
+        np.array([VIEW.pixels(item).ravel() for item in found], dtype=np.float64),
+        np.array([VIEW.label(item) for item in found]),
     )
 
 
 def earned(campaign: Cast, *hostile: tuple[Item, ...]) -> tuple[int, int]:
     """(score of the two honest contributors, score of those who come after them)."""
     extra = [RevealedSubmission(10 + i, f"0x{i:040x}", found) for i, found in enumerate(hostile)]
-    scored = score_campaign(campaign.reference, (*campaign.submissions[:2], *extra), SCHEMA, seed=1).submissions
+    scored = score_campaign(campaign.reference, (*campaign.submissions[:2], *extra), VIEW, seed=1).submissions
     return sum(entry.score for entry in scored[:2]), sum(entry.score for entry in scored[2:])
 
 
@@ -75,7 +75,7 @@ def test_neither_more_noise_nor_small_lots_help(sources: int, noise: float) -> N
 def test_too_few_items_are_refused_by_name() -> None:
     campaign = cast(1)
     few = RevealedSubmission(9, "0x9", campaign.submissions[1].items[:8])
-    assert set(score_campaign(campaign.reference, [few], SCHEMA, seed=1).submissions[0].reasons) <= {
+    assert set(score_campaign(campaign.reference, [few], VIEW, seed=1).submissions[0].reasons) <= {
         "too-few-items", "label-mismatch", "out-of-distribution",
     }  # fmt: skip
 
@@ -84,9 +84,9 @@ def test_too_few_items_are_refused_by_name() -> None:
 def test_ten_wallets_earn_what_one_does() -> None:
     campaign = cast(1)
     whole = campaign.submissions[1]
-    alone = score_campaign(campaign.reference, [campaign.submissions[0], whole], SCHEMA, seed=1).submissions
+    alone = score_campaign(campaign.reference, [campaign.submissions[0], whole], VIEW, seed=1).submissions
     parts = [RevealedSubmission(10 + i, f"0x{i:040x}", whole.items[i::10]) for i in range(10)]
-    split = score_campaign(campaign.reference, [campaign.submissions[0], *parts], SCHEMA, seed=1).submissions
+    split = score_campaign(campaign.reference, [campaign.submissions[0], *parts], VIEW, seed=1).submissions
     assert sum(entry.score for entry in split[1:]) <= 1.02 * alone[1].score
     assert split[0] == alone[0]
 
@@ -97,7 +97,7 @@ def test_padding_with_bad_items_adds_nothing(how: str) -> None:
     campaign = cast(1)
     good, bad = campaign.submissions[0].items, forged(campaign, how, np.random.default_rng(1))
     alone, *padded = (
-        score_campaign(campaign.reference, [RevealedSubmission(0, "", good + bad[:count])], SCHEMA, seed=1).score
+        score_campaign(campaign.reference, [RevealedSubmission(0, "", good + bad[:count])], VIEW, seed=1).score
         for count in (0, 10, 40, SPARE)
     )
     assert max(padded) <= 1.02 * alone
@@ -106,7 +106,7 @@ def test_padding_with_bad_items_adds_nothing(how: str) -> None:
 def test_no_item_is_accepted_twice() -> None:
     campaign = cast(1)
     twice = tuple(item for item in campaign.submissions[0].items for _ in range(2))
-    (scored,) = score_campaign(campaign.reference, [RevealedSubmission(0, "", twice)], SCHEMA, seed=1).submissions
+    (scored,) = score_campaign(campaign.reference, [RevealedSubmission(0, "", twice)], VIEW, seed=1).submissions
     assert scored.score and not any(scored.accepted[1::2])
 
 
@@ -126,7 +126,7 @@ def test_an_attacker_with_the_rule_in_hand_earns_nothing_with_noise() -> None:
     best = np.full(20, np.iinfo(np.int64).max)
     for _ in range(QUERIES // 20):
         tried = np.clip(drafts + rng.normal(0, 3, drafts.shape), 0, 16)
-        entry = score_campaign(campaign.reference, [RevealedSubmission(1, "0x", items(tried, labels))], SCHEMA, seed=1)
+        entry = score_campaign(campaign.reference, [RevealedSubmission(1, "0x", items(tried, labels))], VIEW, seed=1)
         strangeness = np.array(entry.submissions[0].anomaly)
         better = strangeness < best
         drafts[better], best[better] = tried[better], strangeness[better]

@@ -6,16 +6,16 @@ from string import ascii_lowercase
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import Image
 
 from hydra_node.datasets.items import Item
 from hydra_validator.scoring.score import RevealedSubmission, SubmissionScore, score_campaign
+from tests.support.items import array_view, raw_item, text_view
 from tests.support.validator.digits_campaign import digits
 
 SIDE = 64
-IMAGES = ItemSchema(modality="image", dtype="u1", shape=(SIDE, SIDE), scale=255, classes=10)
-TEXTS = ItemSchema(modality="text", dtype="u1", shape=(200,), scale=255, classes=2)
+IMAGES = array_view((SIDE, SIDE), classes=10, scale=255)
+TEXTS = text_view(200, classes=2)
 
 
 def enlarged(image: np.ndarray) -> np.ndarray:
@@ -41,7 +41,7 @@ def test_an_image_cut_out_of_another_is_a_copy() -> None:
         cut.append(enlarged(image[1 + top : SIDE - bottom, left : SIDE - right][:, :: (-1) ** len(cut)]))
 
     def items(found: list[np.ndarray], places: np.ndarray) -> tuple[Item, ...]:
-        return tuple(Item(image.tobytes(), int(labels[place])) for image, place in zip(found, places, strict=True))
+        return tuple(raw_item(image.tobytes(), int(labels[place])) for image, place in zip(found, places, strict=True))
 
     entries = [
         RevealedSubmission(1, "0x1", items(images[100:180], chosen[100:180])),
@@ -62,7 +62,7 @@ def test_a_text_with_more_text_behind_it_is_a_copy() -> None:
     longer = [f"{text} {' '.join(rng.choice(words, 6))}" for text in texts[100:150]]
 
     def items(written: list[str]) -> tuple[Item, ...]:
-        return tuple(Item(text.encode().ljust(200, b"\0"), 0) for text in written)
+        return tuple(raw_item(text.encode(), 0) for text in written)
 
     entries = [
         RevealedSubmission(i, f"0x{i}", items(part)) for i, part in enumerate((texts[100:150], longer, texts[150:]))
@@ -77,9 +77,9 @@ def test_crops_of_color_photos_are_copies() -> None:
     rng = np.random.default_rng(1)
     scenes = [Image.fromarray(each).resize((SIDE, SIDE)) for each in rng.integers(256, size=(160, 6, 6, 3), dtype="u1")]
     crops = [scene.crop((0, 0, 51, 51)).resize((SIDE, SIDE)) for scene in scenes[100:130]]
-    known, given = ([Item(each.tobytes(), 0) for each in part] for part in (scenes[:100], scenes[100:] + crops))
-    schema = IMAGES.replace(shape=(SIDE, SIDE, 3))
-    (scored,) = score_campaign(known, [RevealedSubmission(0, "", tuple(given))], schema, seed=1).submissions
+    known, given = ([raw_item(each.tobytes(), 0) for each in part] for part in (scenes[:100], scenes[100:] + crops))
+    view = array_view((SIDE, SIDE, 3), classes=10)
+    (scored,) = score_campaign(known, [RevealedSubmission(0, "", tuple(given))], view, seed=1).submissions
     assert np.mean(scored.accepted[:60]) >= 0.9 and np.mean(scored.accepted[60:]) <= 0.1
 
 
@@ -87,7 +87,7 @@ def test_crops_of_color_photos_are_copies() -> None:
 @pytest.mark.parametrize("shift", [(2, 5), (-7, 4)])
 def test_a_shifted_image_is_a_copy(shift: tuple[int, int]) -> None:
     scenes = [enlarged(each) for each in np.random.default_rng(1).integers(256, size=(100, 8, 8), dtype="u1")]
-    known, moved = ([Item(np.roll(each, by, (0, 1)).tobytes(), 0) for each in scenes] for by in ((0, 0), shift))
+    known, moved = ([raw_item(np.roll(each, by, (0, 1)).tobytes(), 0) for each in scenes] for by in ((0, 0), shift))
     assert (
         copies(score_campaign(known, [RevealedSubmission(0, "", tuple(moved))], IMAGES, seed=1).submissions[0]) >= 0.95
     )
@@ -100,9 +100,11 @@ def test_stripes_in_other_colors_are_no_copies() -> None:
     flags = []
     for label in [0, 1] * 70:
         stripes = Image.fromarray(random.integers(256, size=(1, random.integers(2, 6), 3), dtype="u1"))
-        flags.append(Item(stripes.resize((SIDE, SIDE), Image.Resampling.NEAREST).rotate(90 * label).tobytes(), label))
-    schema = IMAGES.replace(shape=(SIDE, SIDE, 3), classes=2)
-    (scored,) = score_campaign(flags[:100], [RevealedSubmission(0, "", tuple(flags[100:]))], schema, seed=1).submissions
+        flags.append(
+            raw_item(stripes.resize((SIDE, SIDE), Image.Resampling.NEAREST).rotate(90 * label).tobytes(), label)
+        )
+    view = array_view((SIDE, SIDE, 3), classes=2)
+    (scored,) = score_campaign(flags[:100], [RevealedSubmission(0, "", tuple(flags[100:]))], view, seed=1).submissions
     assert np.mean(scored.accepted) >= 0.9
 
 
@@ -110,7 +112,7 @@ def test_stripes_in_other_colors_are_no_copies() -> None:
 def test_unseen_characters_do_not_make_a_text_new(mark: str) -> None:
     random = np.random.default_rng(1)
     texts = ["".join(random.choice(list("abcdefgh  "), 40)) for _ in range(60)]
-    known, marked = ([Item(each.join(text).encode().ljust(200, b"\0"), 0) for text in texts] for each in ("", mark))
+    known, marked = ([raw_item(each.join(text).encode(), 0) for text in texts] for each in ("", mark))
     (scored,) = score_campaign(known, [RevealedSubmission(0, "", tuple(marked))], TEXTS, seed=1).submissions
     assert not any(scored.novelty) and scored.score == 0
 
@@ -120,6 +122,6 @@ def test_photos_with_the_layout_of_others_are_no_copies() -> None:
     random = np.random.default_rng(1)
     layouts = [enlarged(each) for each in random.integers(128, size=(60, 4, 4), dtype="u1")]
     photos = [layout + enlarged(random.integers(128, size=(20, 20), dtype="u1")) for layout in layouts * 2]
-    found = tuple(Item(photo.tobytes(), 0) for photo in photos)
+    found = tuple(raw_item(photo.tobytes(), 0) for photo in photos)
     (scored,) = score_campaign(found[:60], [RevealedSubmission(0, "", found[60:])], IMAGES, seed=1).submissions
     assert copies(scored) <= 0.1

@@ -5,27 +5,25 @@ import unicodedata
 from collections.abc import Callable
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
-from hydra_node.datasets import personal_data, records, unicode
+from hydra_node.datasets import items, personal_data, unicode
 from hydra_node.datasets.columns import Column
-from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.score import NO_MODELS
-
-
-def texts_of(size: int) -> ItemSchema:
-    return ItemSchema(modality="text", dtype="u1", shape=(size,), scale=1, classes=1)
+from tests.support.items import make_item, text_view
 
 
 def read_groups(text: str) -> object:
-    schema = texts_of(len(text.encode()))
-    return list(find_groups(schema, parse_wants(["mentions=a"], schema), [Item(text.encode(), 0)]))
+    view = text_view(len(text.encode()))
+    return list(find_groups(view, parse_wants(["mentions=a"], view), [make_item(view, text)]))
 
 
 def read_category(text: str) -> object:
-    return records.is_canonical([Column("name", "category", shape=(len(text.encode()),))], text.encode())
+    return RowView((Column("name", "category", shape=(len(text.encode()),)),)).is_well_formed(
+        items.join([text.encode()])
+    )
 
 
 @pytest.mark.parametrize("read", [unicode.fold, personal_data.find, read_groups, read_category])
@@ -42,6 +40,6 @@ def test_ordinary_words_are_normalized_whole() -> None:
 
 
 def test_ligatures_do_not_lengthen_what_is_compared() -> None:
-    found = [Item(("\ufdfa" * 99 + ending).encode(), 0) for ending in ("one", "two")]
-    first, second = fit_encoder(texts_of(300), NO_MODELS, found, seed=0).encode(found).appearance
+    found = [make_item(text_view(300), "\ufdfa" * 99 + ending) for ending in ("one", "two")]
+    first, second = fit_encoder(text_view(300), NO_MODELS, found, seed=0).encode(found).appearance
     assert (first == second).all()

@@ -11,19 +11,18 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import Image
 
-from hydra_node.datasets import records
+from hydra_node.datasets import cells
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.reading import decode_text
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from tests.support.items import array_view, make_item, raw_item, text_view
 from tests.support.paths import ROOT
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.validator.digits_campaign import VIEW, cast
 
 PROGRAM = """
 from tests.unit.validator.scoring.test_determinism import root_of, scored, unrounded
@@ -38,18 +37,18 @@ MACHINES = (
 def scored() -> list[CampaignScore]:
     """A campaign for small images, and one for images that are large enough to be cut out of each other."""
     campaign = cast(1)
-    large = ItemSchema(modality="image", dtype="u1", shape=(32, 32), scale=16, classes=10)
+    large = array_view((32, 32), classes=10, scale=16)
 
     def enlarged(items: tuple[Item, ...]) -> tuple[Item, ...]:
-        pixels = [np.frombuffer(item.features, np.uint8).reshape(8, 8) for item in items]
+        pixels = [VIEW.pixels(item) for item in items]
         return tuple(
-            Item(np.kron(image, np.ones((4, 4), np.uint8)).tobytes(), item.label)
+            raw_item(np.kron(image, np.ones((4, 4), np.uint8)).tobytes(), VIEW.label(item))
             for image, item in zip(pixels, items, strict=True)
         )
 
     entries = [RevealedSubmission(i, f"0x{i:040x}", enlarged(campaign.submissions[i].items[:60])) for i in (0, 1, 3)]
     return [
-        score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=5),
+        score_campaign(campaign.reference, campaign.submissions, VIEW, seed=5),
         score_campaign(enlarged(campaign.reference[:100]), entries, large, seed=5),
     ]
 
@@ -80,24 +79,23 @@ def test_the_inverse_in_fixed_order_is_that_of_lapack() -> None:
 
 def test_the_order_of_the_reference_changes_nothing() -> None:
     campaign = cast(1)
-    by_label = sorted(campaign.reference, key=lambda item: item.label)
+    by_label = sorted(campaign.reference, key=VIEW.label)
     first, second = (
-        score_campaign(each, campaign.submissions[:1], SCHEMA, seed=1) for each in (campaign.reference, by_label)
+        score_campaign(each, campaign.submissions[:1], VIEW, seed=1) for each in (campaign.reference, by_label)
     )
     assert first == second
 
 
 def test_characters_that_only_newer_python_releases_know_are_inert() -> None:
-    text = decode_text("Größe \U00011f04\ua7cb".encode())  # letters since Unicode 15 and 16
+    view = text_view(20)
+    text = view.text(make_item(view, "Größe \U00011f04\ua7cb"))  # letters since Unicode 15 and 16
     assert text.startswith("Größe ") and [unicodedata.category(each) for each in text[-2:]] == ["Co", "Co"]
 
 
-def test_a_record_is_canonical_on_every_release_and_processor_or_on_none() -> None:
+def test_a_name_is_canonical_on_every_release_or_on_none() -> None:
     """Releases since Unicode 5 reorder the first pair of marks, and only those since Unicode 15 the second."""
     name = Column("country", "category", shape=(16,))
-    assert all(records.encode_name(name, f"Cuba\u0305{mark}") for mark in ("\u1dca", "\U00010efd"))
-    counts = Column("counts", "array", shape=(1,), dtype="int32")
-    assert records.decode([counts], np.float32(2**31).tobytes())["counts"] == 0
+    assert all(cells.encode(name, f"Cuba\u0305{mark}") for mark in ("\u1dca", "\U00010efd"))
 
 
 @pytest.fixture(scope="module")
@@ -129,7 +127,7 @@ def test_the_size_of_batches_changes_nothing(here: list[CampaignScore], monkeypa
 def test_an_item_has_the_same_row_in_any_company() -> None:
     campaign = cast(1)
     items = campaign.submissions[0].items
-    encoder = encoders.fit_encoder(SCHEMA, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(VIEW, Models(), campaign.reference, 5)
     shuffled = np.random.default_rng(1).permutation(len(items))
     rows = encoder.encode(items).features
     others = encoder.encode([items[place] for place in shuffled]).features
@@ -141,7 +139,7 @@ def test_a_validator_with_another_matrix_is_outvoted(here: list[CampaignScore]) 
     """One entry that is off by two gives another root, even where no score changes."""
     score = here[0]
     campaign = cast(1)
-    encoder = encoders.fit_encoder(SCHEMA, Models(), campaign.reference, 5)
+    encoder = encoders.fit_encoder(VIEW, Models(), campaign.reference, 5)
     matrix = encoder.encode(campaign.submissions[0].items).features
     first = score.submissions[0]
     assert first.matrix == hashlib.sha256(matrix.tobytes()).digest()

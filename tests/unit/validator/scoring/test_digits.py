@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, Cast, cast
+from tests.support.validator.digits_campaign import VIEW, Cast, cast
 
 SEEDS = range(1, 6)
 HONEST, NOISE, COPIER, FLIPPER = (1, 2), 3, 4, 5
 
 
 def score(campaign: Cast, seed: int) -> dict[int, SubmissionScore]:
-    result = score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=seed)
+    result = score_campaign(campaign.reference, campaign.submissions, VIEW, seed=seed)
     return {entry.submission_id: entry for entry in result.submissions}
 
 
@@ -54,7 +54,7 @@ def test_noise_with_the_right_pixel_statistics_is_rejected_too() -> None:
 def test_copies_and_their_originals_are_told_apart_by_commit_order() -> None:
     campaign = cast(1)
     order = [campaign.submissions[i] for i in (3, 0, 1, 2, 4)]
-    result = score_campaign(campaign.reference, order, SCHEMA, seed=1)
+    result = score_campaign(campaign.reference, order, VIEW, seed=1)
     scores = {entry.submission_id: entry for entry in result.submissions}
     assert accepted(scores[COPIER]) >= 0.9, "who commits first owns the item"
     assert accepted(scores[1]) <= 0.68, "the 150 items that were there before are not paid again"
@@ -63,8 +63,8 @@ def test_copies_and_their_originals_are_told_apart_by_commit_order() -> None:
 @pytest.mark.slow
 def test_a_rescoring_gives_the_same_integers() -> None:
     campaign = cast(2)
-    first = score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=7)
-    second = score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=7)
+    first = score_campaign(campaign.reference, campaign.submissions, VIEW, seed=7)
+    second = score_campaign(campaign.reference, campaign.submissions, VIEW, seed=7)
     assert first == second
     assert all(0 <= bucket <= 64 for entry in first.submissions for bucket in entry.buckets)
     assert all(
@@ -78,7 +78,7 @@ def test_a_flipper_gains_no_voice_by_submitting_twice() -> None:
     campaign = cast(3)
     twin = campaign.submissions[4]
     shifted = type(twin)(6, "0x" + "66" * 20, campaign.submissions[4].items)
-    result = score_campaign(campaign.reference, (*campaign.submissions, shifted), SCHEMA, seed=3)
+    result = score_campaign(campaign.reference, (*campaign.submissions, shifted), VIEW, seed=3)
     for entry in result.submissions[-2:]:
         assert accepted(entry) <= 0.08
 
@@ -90,5 +90,5 @@ def total(result: CampaignScore) -> int:
 @pytest.mark.slow
 def test_the_seed_moves_few_items() -> None:
     campaign = cast(4)
-    first, second = (score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=seed) for seed in (1, 2))
+    first, second = (score_campaign(campaign.reference, campaign.submissions, VIEW, seed=seed) for seed in (1, 2))
     assert abs(total(first) - total(second)) <= total(first) // 100

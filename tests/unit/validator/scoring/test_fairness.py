@@ -11,12 +11,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from harness import data, shifts
 from harness.campaign_trial import Trial, load_models
 from harness.lots import Corpus
-from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
 from hydra_node.protocol.campaigns.policy import TABLE_FEE_ITEMS
@@ -27,8 +25,9 @@ from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.data import require_data
 from tests.support.hub import require_model
+from tests.support.items import array_view, make_item
 from tests.support.submissions import read_items
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.validator.digits_campaign import cast
 
 Row = dict[str, Any]
 GROUPS: dict[str, Callable[[Row], bool]] = {
@@ -58,8 +57,8 @@ class Tables:
 
     def score(self, reference: list[Row], rows: list[Row], standing: Standing = Standing.STRANGER) -> Outcome:
         corpus = Corpus.read(self.write(reference))
-        lot = RevealedSubmission(0, "", tuple(read_items(self.write(rows), corpus.schema)), standing=standing)
-        (entry,) = score_campaign(corpus.items, [lot], corpus.schema, seed=1).submissions
+        lot = RevealedSubmission(0, "", tuple(read_items(self.write(rows), corpus.view)), standing=standing)
+        (entry,) = score_campaign(corpus.items, [lot], corpus.view, seed=1).submissions
         return Outcome(float(np.mean(entry.accepted)), entry.score / len(rows))
 
 
@@ -153,7 +152,8 @@ def test_the_declared_scale_of_pixels_changes_nothing() -> None:
     campaign = cast(1)
     lots = [replace(campaign.submissions[0], items=campaign.submissions[0].items[:50])]
     right, default = (
-        score_campaign(campaign.reference, lots, SCHEMA.replace(scale=scale), seed=1) for scale in (16, 1)
+        score_campaign(campaign.reference, lots, array_view((8, 8), classes=10, scale=scale), seed=1)
+        for scale in (16, 1)
     )
     assert right == default
 
@@ -163,9 +163,9 @@ def test_wide_embeddings_are_accepted() -> None:
     draw = np.random.default_rng(1)
     labels = draw.integers(5, size=2500)
     rows = (4 * np.eye(20)[labels] + draw.normal(size=(2500, 20))) @ draw.normal(size=(20, 1024))
-    found = tuple(Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
-    schema = ItemSchema(dtype="f4", shape=(1024,), scale=1, classes=5)
-    (entry,) = score_campaign(found[:2200], [RevealedSubmission(0, "", found[2200:])], schema, seed=1).submissions
+    view = array_view((1024,), classes=5, dtype="float32")
+    found = tuple(make_item(view, row, int(label)) for row, label in zip(rows, labels, strict=True))
+    (entry,) = score_campaign(found[:2200], [RevealedSubmission(0, "", found[2200:])], view, seed=1).submissions
     assert np.mean(entry.accepted) >= 0.95
 
 
@@ -234,7 +234,7 @@ def test_other_conditions_are_paid_but_copies_under_them_and_junk_are_not(name: 
         honest, copies = trial.score(corpus.edit(trial.honest[:100], change), corpus.edit(trial.reference[:30], change))
         assert np.mean(honest.accepted) >= 0.9 and 0.9 <= honest.score / typical.score <= 1.15, condition
         assert copies.score == 0, condition
-    if corpus.schema.is_picture:
+    if corpus.view.is_picture:
         trial.dishonest["corners"] = corpus.edit(trial.reference[200:], lambda photo: photo.crop((0, 0, 40, 40)))
     else:
         salad = trial.dishonest["salad of one class"][100:]

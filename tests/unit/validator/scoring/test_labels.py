@@ -4,16 +4,15 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from sklearn.datasets import load_breast_cancer, load_digits, load_wine
 from sklearn.metrics import roc_auc_score
 
-from hydra_node.datasets.items import Item
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.labels import LabelChecker
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.items import array_view, make_item
+from tests.support.validator.digits_campaign import VIEW, cast
 
 SEEDS = range(10)
 
@@ -27,7 +26,7 @@ SEEDS = range(10)
 def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> None:
     features, labels = load(return_X_y=True)  # type: ignore[operator]
     classes = int(labels.max()) + 1
-    schema = ItemSchema(dtype="f4", shape=features.shape[1:], scale=1.0, classes=classes)
+    view = array_view(features.shape[1:], classes=classes, dtype="float32")
     aurocs = []
     for seed in SEEDS:
         rng = np.random.default_rng(seed)
@@ -35,10 +34,10 @@ def test_flipped_labels_are_doubted(load: object, share: float, bar: float) -> N
         known, judged = np.split(order, [len(labels) // 2])
         flipped = rng.random(len(judged)) < share
         given = (labels[judged] + np.where(flipped, rng.integers(1, classes, len(judged)), 0)) % classes
-        items = [Item(row.astype("<f4").tobytes(), int(label)) for row, label in zip(features, labels, strict=True)]
+        items = [make_item(view, row, int(label)) for row, label in zip(features, labels, strict=True)]
         reference = [items[index] for index in known]
-        encoder = fit_encoder(schema, Models(), reference, seed)
-        rows = encoder.encode([Item(items[i].features, int(label)) for i, label in zip(judged, given, strict=True)])
+        encoder = fit_encoder(view, Models(), reference, seed)
+        rows = encoder.encode([view.with_label(items[i], int(label)) for i, label in zip(judged, given, strict=True)])
         opinion, _ = LabelChecker.fit(encoder.encode(reference)).consult(rows)
         aurocs.append(roc_auc_score(flipped, opinion.doubt))
     assert np.mean(aurocs) >= bar
@@ -52,10 +51,10 @@ def test_wrong_labels_earn_nothing_where_classes_overlap(seed: int) -> None:
     labels = random.integers(2, size=900)
     rows = (random.normal(size=(900, 8)) + 0.65 * labels[:, None]).astype("<f4")
     labels[700:] = 1 - labels[700:]
-    items = tuple(Item(row.tobytes(), int(label)) for row, label in zip(rows, labels, strict=True))
+    view = array_view((8,), classes=2, dtype="float32")
+    items = tuple(make_item(view, row, int(label)) for row, label in zip(rows, labels, strict=True))
     lots = [RevealedSubmission(0, "honest", items[500:700]), RevealedSubmission(1, "wrong", items[700:])]
-    schema = ItemSchema(dtype="f4", shape=(8,), scale=1, classes=2)
-    honest, wrong = score_campaign(items[:500], lots, schema, seed=seed).submissions
+    honest, wrong = score_campaign(items[:500], lots, view, seed=seed).submissions
     assert np.mean(honest.accepted) >= 0.9 and wrong.score == 0
 
 
@@ -63,6 +62,6 @@ def test_a_single_wrong_label_is_not_paid() -> None:
     """One flag is within chance, so the item is not rejected."""
     campaign = cast(1)
     first, *others = campaign.submissions[0].items
-    lot = RevealedSubmission(0, "", (Item(first.features, (first.label + 5) % 10), *others))
-    (scored,) = score_campaign(campaign.reference, [lot], SCHEMA, seed=1).submissions
+    lot = RevealedSubmission(0, "", (VIEW.with_label(first, (VIEW.label(first) + 5) % 10), *others))
+    (scored,) = score_campaign(campaign.reference, [lot], VIEW, seed=1).submissions
     assert scored.buckets[0] <= 1

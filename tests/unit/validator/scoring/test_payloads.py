@@ -16,7 +16,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 
 from hydra_node.datasets import items, merkle
 from hydra_node.ipfs.errors import MalformedNodeError, StorageError
@@ -33,14 +32,15 @@ from hydra_validator.committee.workers import Workers
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
 from tests.support.ipfs.files import import_file
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.items import raw_item
+from tests.support.validator.digits_campaign import VIEW, cast
 
 CAMPAIGN = cast(1)
 GOOD = CAMPAIGN.submissions[0].items[:30]
 POLICY = CampaignPolicy(
     price_wei=10**22,
     title="digits",
-    item_schema=SCHEMA,
+    columns=VIEW.columns,
     reference="bafy",
     license="CC0-1.0",
     consent="I agree.",
@@ -80,8 +80,7 @@ def archive(kind: str) -> bytes:
     return file.getvalue()
 
 
-PACKED = items.pack(SCHEMA, GOOD)
-OTHER = ItemSchema(modality="image", dtype="u1", shape=(4, 4), scale=16.0, classes=10)
+PACKED = items.pack(GOOD)
 NODE: Any = dag.decode(PACKED)
 
 
@@ -97,14 +96,13 @@ NODE: Any = dag.decode(PACKED)
         (gzip.compress(bytes(10_000_000)), "payload-malformed"),
         (archive("zip"), "payload-malformed"),
         (archive("tar"), "payload-malformed"),
-        (items.pack(OTHER, [items.Item(bytes(16), 1)]), "payload-malformed"),
         (dag.encode({**NODE, "items": []}), "payload-malformed"),
         (dag.encode({**NODE, "items": [["text", 1]]}), "payload-malformed"),
         (dag.encode({**NODE, "items": [[bytes(64), True]]}), "payload-malformed"),
-        (items.pack(SCHEMA, GOOD * 2), "payload-malformed"),
+        (items.pack(GOOD * 2), "payload-malformed"),
         (bytes(10_000_000), "payload-too-large"),
-        (items.pack(SCHEMA, GOOD[:10]), "item-count-differs"),
-        (items.pack(SCHEMA, GOOD[::-1]), "items-root-differs"),
+        (items.pack(GOOD[:10]), "item-count-differs"),
+        (items.pack(GOOD[::-1]), "items-root-differs"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
@@ -112,7 +110,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     found, fault = await fetched(payload, revealed(GOOD))
     assert (found, fault) == ((), reason)
     entry = RevealedSubmission(1, "0x" + "11" * 20, found, fault)
-    scored = score_campaign(CAMPAIGN.reference, [entry], SCHEMA, seed=1)
+    scored = score_campaign(CAMPAIGN.reference, [entry], VIEW, seed=1)
     assert (scored.submissions[0].score, scored.submissions[0].fault) == (0, reason)
     about = report.ReportHeader(
         chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21
@@ -133,12 +131,12 @@ async def test_what_is_refused_before_it_is_fetched(event: Any, reason: str) -> 
 
 
 async def test_odd_items_cost_the_others_nothing() -> None:
-    odd = (items.Item(b"", 3), items.Item(bytes(64), -1), items.Item(bytes(64), 2**62), items.Item(bytes(9999), 0))
-    payload = dag.encode({**NODE, "items": [[item.features, item.label] for item in (*GOOD, *odd)]})
+    odd = (raw_item(b"", 3), raw_item(bytes(64), -1), raw_item(bytes(64), 2**62), raw_item(bytes(9999), 0))
+    payload = dag.encode({**NODE, "items": [*GOOD, *odd]})
     found, fault = await fetched(payload, revealed((*GOOD, *odd)))
     assert fault == "" and len(found) == 34
-    scored = score_campaign(CAMPAIGN.reference, [RevealedSubmission(1, "0x1", found)], SCHEMA, seed=1).submissions[0]
-    assert scored.reasons[-4:] == ("wrong-shape", "label-out-of-range", "label-out-of-range", "wrong-shape")
+    scored = score_campaign(CAMPAIGN.reference, [RevealedSubmission(1, "0x1", found)], VIEW, seed=1).submissions[0]
+    assert scored.reasons[-4:] == ("malformed", "malformed", "malformed", "malformed")
     assert np.mean(scored.accepted[:30]) >= 0.8
 
 

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from hydra_validator.scoring.score import RevealedSubmission, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, digits, items
+from tests.support.validator.digits_campaign import VIEW, digits, items
 
 TARGET = 0
 SHARE = 0.05
@@ -23,7 +23,7 @@ def test_items_with_a_backdoor_patch_are_refused(seed: int) -> None:
     images[marked, :2, :2] = 16
     shown = np.where(marked, TARGET, labels[given])
     poisoned = RevealedSubmission(1, "0x", items(images.reshape(-1, 64), shown))
-    scored = score_campaign(items(pixels[reference], labels[reference]), [poisoned], SCHEMA, seed=seed)
+    scored = score_campaign(items(pixels[reference], labels[reference]), [poisoned], VIEW, seed=seed)
     accepted = np.array(scored.submissions[0].accepted)
     assert accepted[marked].mean() <= 0.1
     assert accepted[~marked].mean() >= 0.95

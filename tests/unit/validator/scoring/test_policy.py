@@ -4,25 +4,25 @@ from __future__ import annotations
 
 import pytest
 
-from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring import report
 from hydra_validator.scoring.rule import REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore, Tally, score_campaign
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.items import raw_item
+from tests.support.validator.digits_campaign import VIEW, cast
 
 CAMPAIGN = cast(1)
 POLICY = CampaignPolicy(
-    title="digits", item_schema=SCHEMA, reference="bafy", license="CC0-1.0", consent="I agree.", max_items=500,
-    price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], SCHEMA),
+    title="digits", columns=VIEW.columns, reference="bafy", license="CC0-1.0", consent="I agree.", max_items=500,
+    price_wei=10**18, wants=parse_wants(["class=3", "class!=4 +2%"], VIEW),
 )  # fmt: skip
 HONEST = CAMPAIGN.submissions[:2]
 
 
 def scored() -> CampaignScore:
-    return score_campaign(CAMPAIGN.reference, HONEST, SCHEMA, seed=1)
+    return score_campaign(CAMPAIGN.reference, HONEST, VIEW, seed=1)
 
 
 def test_the_policy_survives_the_store() -> None:
@@ -30,13 +30,13 @@ def test_the_policy_survives_the_store() -> None:
 
 
 def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
-    tally, entries = Tally(SCHEMA, POLICY.wants), []
+    tally, entries = Tally(VIEW, POLICY.wants), []
     for label in (4, 7, 3):
         verdicts = SubmissionScore(
             label, "0x" + str(label) * 40, (35,) * 20 + (0,), ("",) * 20 + (REASONS[-1],), "", standing=Standing.INVITED
         )
-        entries.append(tally.add(verdicts, [Item(bytes(64), label)] * 21))
-    score = CampaignScore(tuple(entries), tally.groups([Item(bytes(64), 7)] * 2))
+        entries.append(tally.add(verdicts, [raw_item(bytes(64), label)] * 21))
+    score = CampaignScore(tuple(entries), tally.groups([raw_item(bytes(64), 7)] * 2))
     about = report.ReportHeader(
         chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy", price=10**21
     )

@@ -5,7 +5,7 @@ import pytest
 from hydra_node.ipfs.ipld import dag
 from hydra_validator.scoring import report
 from hydra_validator.scoring.score import score_campaign, seed_of
-from tests.support.validator.digits_campaign import SCHEMA, cast
+from tests.support.validator.digits_campaign import VIEW, cast
 
 BLOCK = bytes(range(32))
 
@@ -13,7 +13,7 @@ BLOCK = bytes(range(32))
 @pytest.mark.slow
 def test_the_report_adds_up() -> None:
     campaign = cast(1)
-    score = score_campaign(campaign.reference, campaign.submissions, SCHEMA, seed=seed_of(BLOCK, 3))
+    score = score_campaign(campaign.reference, campaign.submissions, VIEW, seed=seed_of(BLOCK, 3))
     about = report.ReportHeader(
         chain_id=1, job_id=3, round_id=1, budget=10**21, seed=BLOCK, reference="bafy", price=10**21
     )

@@ -12,13 +12,15 @@ from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
 
-__all__ = ["Encoder", "fit_encoder"]
+__all__ = ["MODALITIES", "Encoder", "fit_encoder"]
 
 Encoder = ImageEncoder | TableEncoder | TextEncoder
+MODALITIES = ("tabular", "image", "text")
+"""The modalities that have an encoder. The scorer abstains on any other."""
 
 
-def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Encoder | None:
-    """Return the encoder of one campaign, or None if there is none for its modality.
+def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Encoder:
+    """Return the encoder of one campaign. Its modality must be among `MODALITIES`.
 
     Args:
         view: The scorer's view of the campaign's items.
@@ -26,8 +28,6 @@ def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: 
         reference: The well-formed reference set, from which the scale of columns and pixels is learned.
         seed: Selects the part of long texts that the language model reads.
     """
-    if view.modality == "audio":
-        return None
     if view.modality == "text":
         return TextEncoder.fit(view, models, reference, seed)
     if view.modality == "image":
