@@ -6,7 +6,7 @@ from typing import NamedTuple
 import numpy as np
 
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_validator.scoring.rows import Integers, Values
+from hydra_validator.scoring.rows import Integers, Mask, Values
 
 NAME = "hydra-score-9"
 ORDINARY, BUCKETS = 32, 64
@@ -36,12 +36,13 @@ class SubmissionRuling(NamedTuple):
     retained: float
 
 
-def judge_submission(counts: Counter[str], checked: Counter[str]) -> SubmissionRuling:
+def judge_submission(counts: Counter[str], checked: Counter[str], repeats: int = 0) -> SubmissionRuling:
     """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
 
     Args:
         counts: The number of the submission's items by reason, without the exact duplicates.
         checked: The same counts for the items that the scorer could judge, or for all if the sponsor vouches for them.
+        repeats: The number of duplicates that chance explains, which are in neither count.
     """
     benefit = Counter({"": min(_BENEFIT_OF_DOUBT, counts[""] - checked[""])})
     kept = 1.0
@@ -52,7 +53,7 @@ def judge_submission(counts: Counter[str], checked: Counter[str]) -> SubmissionR
         if rejected > 2 * passed or not retained(passed, rejected - sample[LABEL_MISMATCH]):
             return SubmissionRuling(POOR_SUBMISSION, 0.0)
         kept = min(kept, retained(passed, rejected))
-    return SubmissionRuling(TOO_FEW if counts.total() < MIN_ITEMS else "", kept)
+    return SubmissionRuling(TOO_FEW if counts.total() + repeats < MIN_ITEMS else "", kept)
 
 
 def retained(accepted: int, rejected: int) -> float:
@@ -75,3 +76,17 @@ def buckets(need: Values, novelty: Values, kept: float) -> Integers:
     """
     worth = (1 + need) * np.minimum(1, np.square(novelty)) * kept
     return np.maximum(1, np.rint(ORDINARY * worth).astype(np.int64))
+
+
+def share_with_repeats(scores: Integers, repeats: Mask) -> Integers:
+    """Give each of the `repeats` (n,) the least score that keeps it in the dataset, out of the others' `scores` (n,).
+
+    The total stays the same, so padding gains nothing, unless the other items have too few points to give.
+    """
+    shared = np.where(repeats, 1, scores)
+    owed = int(repeats.sum())
+    while owed and (shared > 1).any():
+        givers = np.flatnonzero(shared > 1)[:owed]
+        shared[givers] -= 1
+        owed -= len(givers)
+    return shared

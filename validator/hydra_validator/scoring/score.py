@@ -144,7 +144,7 @@ def score_campaign(
         encode = scorer.encode
     else:
         encoder = fit_encoder(view, models, known, seed)
-        scorer = Scorer.fit(known, encoder, Abstention.of(view, reference, languages), seed)
+        scorer = Scorer.fit(reference, encoder, Abstention.of(view, reference, languages), seed)
         encode = encoder.encode
 
     # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.

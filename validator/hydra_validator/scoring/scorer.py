@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.abstention import Abstention
+from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring import coherence, rule
@@ -27,6 +27,7 @@ from hydra_validator.scoring.encoders.texts import TextEncoder
 from hydra_validator.scoring.labels import LabelChecker, LabelVerdict
 from hydra_validator.scoring.need import Need
 from hydra_validator.scoring.pieces import map_pieces
+from hydra_validator.scoring.repeats import Repeats, chance_of_match, keys_of
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
 from hydra_validator.scoring.thin_labels import find_indistinct
 
@@ -58,6 +59,7 @@ class Scorer:
     sample: Rows
     seen: set[bytes]
     duplicates: DuplicateIndex
+    repeats: Repeats | None
     detector: AnomalyDetector
     topic: TopicBoundary | TableTopic
     signals: list[tuple[str, Signal]]
@@ -65,8 +67,9 @@ class Scorer:
     need: Need
 
     @classmethod
-    def fit(cls, items: Sequence[Item], encoder: Encoder, abstention: Abstention, seed: int) -> Self:
-        """Fit on the distinct `items` of a reference set, in random order. The `seed` is unknown to contributors."""
+    def fit(cls, whole_reference: Sequence[Item], encoder: Encoder, abstention: Abstention, seed: int) -> Self:
+        """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
+        items = in_random_order(encoder.view, whole_reference)
         reference = Rows.join(map_pieces(encoder.encode, items))
         topic: TopicBoundary | TableTopic
         if isinstance(encoder, TableEncoder):
@@ -87,6 +90,7 @@ class Scorer:
             sample=_in_context(encoder.view, reference.take(slice(_SAMPLE)), items[:_SAMPLE], abstention),
             seen=set(map(encoder.view.content, items)),
             duplicates=DuplicateIndex.fit(reference, numbers),
+            repeats=_fit_repeats(whole_reference, items, reference, encoder),
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
             signals=_signals(encoder, unreadable),
@@ -129,13 +133,22 @@ class Scorer:
             for reason, signal in self.signals:
                 reasons[fresh[signal(self.sample, rows.take(fresh))]] = reason
         reasons[(self.topic.find_unrelated(rows) & has_known_topic) | rows.absurd] = rule.OUT_OF_DISTRIBUTION
-        vouched_for = ~repeated & (~unchecked | is_invited)
-        verdict = rule.judge_submission(Counter(reasons[fresh]), Counter(reasons[vouched_for]))
+
+        # Repeats that chance explains count neither for nor against a submission, and stay if its new items do.
+        recurring = self._find_recurring(rows, reasons, is_invited=is_invited)
+        counted = ~repeated & ~recurring
+        vouched_for = counted & (~unchecked | is_invited)
+        verdict = rule.judge_submission(Counter(reasons[counted]), Counter(reasons[vouched_for]), int(recurring.sum()))
         reasons[reasons == ""] = verdict.reason
+        is_new = reasons == ""
+        if not verdict.reason:
+            reasons[recurring] = ""
 
         # Only accepted items are remembered, so a mislabeled early copy takes nothing from its owner.
         accepted = reasons == ""
-        self.duplicates.add(rows.take(accepted))
+        self.duplicates.add(rows.take(is_new))
+        if self.repeats:
+            self.repeats.add(rows.take(accepted))
         self.seen.update(self.view.content(items[place]) for place in np.flatnonzero(accepted).tolist())
 
         # Needed?
@@ -143,7 +156,8 @@ class Scorer:
         buckets = rule.buckets(need, novelty, verdict.retained)
         buckets[labels == LabelVerdict.IMPLAUSIBLE] = 1
         unchecked |= np.array([self.abstention.is_partly_unread(self.view, item) for item in items])
-        return ScoredItems(np.where(accepted, buckets, 0), reasons, unchecked & accepted, anomaly, novelty)
+        buckets = rule.share_with_repeats(np.where(is_new, buckets, 0), accepted & ~is_new)
+        return ScoredItems(buckets, reasons, unchecked & accepted, anomaly, novelty)
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""
@@ -152,6 +166,21 @@ class Scorer:
             repeated.append(content in self.seen or content in earlier)
             earlier.add(content)
         return np.array(repeated)
+
+    def _find_recurring(self, rows: Rows, reasons: Reasons, *, is_invited: bool) -> Mask:
+        """Return which of the items (n,) that were rejected as duplicates can be put down to chance."""
+        recurring = np.zeros(len(rows), np.bool_)
+        is_new = reasons == ""
+        # Somebody who was invited to fill in a form once has no new row to show, if it is an ordinary person.
+        is_own_form = is_invited and len(rows) == 1
+        if self.repeats is None or not (is_new.any() or is_own_form):
+            return recurring
+        is_duplicate = np.isin(reasons, (rule.EXACT_DUPLICATE, rule.NEAR_DUPLICATE))
+        duplicates = np.random.RandomState(self.seed).permutation(np.flatnonzero(is_duplicate))
+        recurring[duplicates] = self.repeats.select(rows.take(is_new), rows.take(duplicates))
+        if not is_invited:
+            recurring[recurring] = ~self.repeats.find_relabeled(rows.take(is_new), rows.take(recurring))
+        return recurring
 
     def _judge_labels(self, rows: Rows, *, is_invited: bool) -> Integers:
         """Return the `LabelVerdict` (n,) on each label."""
@@ -173,6 +202,19 @@ class Scorer:
         # Neither a thin label nor an invitation excuses random letters, unless the reference consists of such codes.
         is_gibberish = (rows.language == NO_LANGUAGE) & (NO_LANGUAGE not in self.abstention.languages)
         return np.asarray(is_gibberish | ~(rows.thin | unreadable | is_invited))
+
+
+def _fit_repeats(reference: Sequence[Item], items: Sequence[Item], rows: Rows, encoder: Encoder) -> Repeats | None:
+    """Fit on a `reference` whose distinct `items` are encoded as `rows`. No photo or recording recurs by chance."""
+    if not isinstance(encoder, TableEncoder | TextEncoder):
+        return None
+    view = encoder.view
+    match_chance = 0.0
+    if isinstance(encoder, TableEncoder):
+        numbers, names = view.table(items[:_SAMPLE])
+        match_chance = chance_of_match([*np.nan_to_num(numbers).T.tolist(), *names.T.tolist()])
+    key_of = dict(zip(map(view.content, items), keys_of(rows), strict=True))
+    return Repeats.fit([(key_of[view.content(item)], view.label(item)) for item in reference], match_chance)
 
 
 def _in_context(view: RowView, rows: Rows, items: Sequence[Item], abstention: Abstention) -> Rows:

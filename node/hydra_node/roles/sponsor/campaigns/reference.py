@@ -25,7 +25,7 @@ _BLIND_SPOTS = {
     "tabular": (
         "whether a plausible row is true, or really comes from the group that it names",
         "whether a new category exists, or an unusual number is possible",
-        "two people with equal rows from a copy: only the first is paid, so a few coarse columns do not suffice",
+        "two people with equal rows from a copy: both stay if your reference has such repeats, but one is paid",
         "a submission of only one rare label from one with wrong labels, so they may reject it unless invited",
     ),
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
@@ -102,7 +102,7 @@ def note_blind_spots(note: Note, view: RowView) -> None:
 
 
 def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> None:
-    """Report repeated items of a reference set, which scoring leaves out."""
+    """Report repeated items of a reference set, from which scoring learns only how often items recur."""
     count = len(distinct(view, reference))
     if count < len(reference):
         duplicates = pluralize(len(reference) - count, "duplicate")
