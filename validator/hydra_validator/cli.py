@@ -16,17 +16,14 @@ from hydra_node.client.client import Client
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.events import Busy
 from hydra_node.protocol.campaigns.scores import Standing
-from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.roles.contributor.workflow import warn_of_languages
-from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.escrow import appeal_round
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.campaigns.reference import (
     load_located,
-    locate_models,
     note_duplicates,
-    note_unchecked,
     note_wants,
+    plan_checks,
 )
 from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.session.node import WalletNode
@@ -78,16 +75,12 @@ def score(
     standing = Standing.INVITED if invited else Standing.STRANGER
     session = client.session
     if reference and not campaign:
-        source = names.resolve(session, reference)
-        with datasets.scan(session, source, columns, publishes=False) as table:
-            dry_run = LocalCampaign.from_table(table, new_classes=scoring.new_classes, wants=scoring.wants)
-        dry_run = replace(dry_run, wants=parse_wants(scoring.wants, dry_run.view))
+        dry_run = LocalCampaign.open(session, reference, columns, scoring)
         note_duplicates(output.note, dry_run.view, dry_run.reference)
         note_wants(output.note, dry_run.view, dry_run.wants, dry_run.reference)
         lots = [dry_run.read(path, options, output.note) for path in submissions or ()]
         declared = names.declared_languages(session, reference, dry_run.view, scoring.languages)
-        languages = note_unchecked(output.note, dry_run.view, dry_run.reference, declared).languages
-        located = locate_models(dry_run.view, scoring.encoder, scoring.language_model, output.note, languages)
+        languages, located = plan_checks(output.note, dry_run.view, dry_run.reference, declared, scoring)
         dry_run = replace(dry_run, languages=languages, models=load_located(located, dry_run.view))
     elif campaign and not (reference or columns.drop) and scoring == ScoringOptions():
         reader = session.reader

@@ -18,6 +18,8 @@ RETRY_DELAY = 15.0
 """Delay before retrying a failed fetch."""
 MAX_ENTRIES = 256
 MAX_PENDING = 64
+ENTRY_BYTES = 2 * 2**20
+"""A value that has `nbytes` counts as one further entry for each time that it holds this many bytes."""
 WORKERS = 4
 T = TypeVar("T")
 log = logging.getLogger(__name__)
@@ -38,7 +40,10 @@ class DocumentCache:
         self._ipfs = ipfs
         self._workers = ThreadPoolExecutor(max_workers=WORKERS, thread_name_prefix="documents")
         self._lock = threading.Lock()
-        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(max_entries)  # with the time to retry
+        # Each value is stored with the time at which to retry.
+        self._cache: LRUCache[Hashable, tuple[Loaded[Any], float]] = LRUCache(
+            max_entries, lambda entry: min(max_entries, 1 + getattr(entry[0].value, "nbytes", 0) // ENTRY_BYTES)
+        )
         self._pending: set[Hashable] = set()
 
     def close(self) -> None:

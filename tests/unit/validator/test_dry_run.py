@@ -158,3 +158,14 @@ def test_a_rejected_item_is_named_by_its_place_in_the_file(tmp_path: Path) -> No
     lot = write_lines(tmp_path / "b.jsonl", [too_long, texts[0], *texts[40:]])
     _, listed = score("--encoder", "none", "--reference", reference, lot, "--items")
     assert listed["items"][0] == {"item": f"{lot}, line 2", "reason": "exact-duplicate"}
+
+
+def test_prompts_can_be_tried_without_a_campaign(tmp_path: Path) -> None:
+    rows = [{"question": question, "answer": answer} for question, answer in exchanges(80)]
+    reference, prompts = write_lines(tmp_path / "reference.jsonl", rows[:60]), tmp_path / "questions.txt"
+    prompts.write_text("\n".join(row["question"] for row in rows[50:]) + "\n\n")
+    swapped = [row | {"answer": other["answer"]} for row, other in zip(rows[50:], rows, strict=False)]
+    given = [rows[50:], rows[50:], swapped, rows[:30]]
+    lots = [write_lines(tmp_path / f"{number}.jsonl", lot) for number, lot in enumerate(given)]
+    results = score("--reference", reference, "--prompts", prompts, "--encoder=none", "--language-model=none", *lots)
+    assert [result["accepted"] for result in results] == [30, 30, 0, 0]

@@ -24,6 +24,7 @@ from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import standings
 from hydra_node.protocol.campaigns.keys import ItemAccess, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
+from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
 from hydra_node.protocol.terms import InvalidTermsError
 from hydra_node.system import extras
@@ -267,11 +268,14 @@ class CampaignJudge(Judge):
                 terms = lifecycle.opening(self._history, self.job_id).terms
                 spec = await read_file(host, Cid.parse(terms.spec_cid), MAX_POLICY_BYTES, stall, [])
                 policy = CampaignPolicy.from_bytes(spec, digest=terms.spec_hash)
-                limit = payload_limit(policy.view, MAX_REFERENCE)
-                async for _ in read_chunks(host, Cid.parse(policy.reference), limit, stall, []):
-                    pass  # stored on disk only, since anyone can open campaigns
+                limits = {policy.reference: payload_limit(policy.view, MAX_REFERENCE)}
+                if policy.prompts:
+                    limits[policy.prompts.cid] = MAX_PROMPTS_BYTES
+                for cid, limit in limits.items():
+                    async for _ in read_chunks(host, Cid.parse(cid), limit, stall, []):
+                        pass  # stored on disk only, since anyone can open campaigns
                 scoring = await self._open_reference(policy)
-                for cid in (terms.spec_cid, policy.reference):
+                for cid in (terms.spec_cid, *limits):
                     await self._keep(Cid.parse(cid))
                 payloads = Payloads(
                     host,

@@ -16,16 +16,23 @@ from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import UnsupportedModelError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.abstention import Abstention
+from hydra_node.protocol.campaigns.answer_sheet import read_answers
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.reading import infer_columns, located_items, to_items
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import WantedGroup
+from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
 from hydra_node.protocol.scoring_models.catalog import DEFAULTS, Models, in_folder
+from hydra_node.roles.participant import datasets
 from hydra_node.roles.participant.documents import fetch_policy
+from hydra_node.roles.sponsor.campaigns import names
+from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
+from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.session.node import WalletNode
-from hydra_validator.campaign.sandboxed import load_models, load_reference
+from hydra_node.session.session import Session
+from hydra_validator.campaign.sandboxed import load_models, load_prompts, load_reference
 from hydra_validator.scoring.pieces import using
 from hydra_validator.scoring.rule import ORDINARY
 from hydra_validator.scoring.score import NO_MODELS, CampaignScore, RevealedSubmission, score_campaign
@@ -52,6 +59,7 @@ class LocalCampaign:
     models: Models = NO_MODELS
     wants: Sequence[WantedGroup] = ()
     languages: Sequence[str] = ()
+    prompts: Prompts | None = None
 
     @classmethod
     def from_table(cls, table: Table, *, new_classes: Sequence[str] = (), wants: Sequence[str] = ()) -> Self:
@@ -60,19 +68,31 @@ class LocalCampaign:
         return cls(view, to_items(table, view.columns))
 
     @classmethod
+    def open(cls, session: Session, reference: str, columns: ReadOptions, options: ScoringOptions) -> Self:
+        """Read the reference, the prompts and the wanted groups that a sponsor names. Raises HydraError."""
+        with datasets.scan(session, names.resolve(session, reference), columns, publishes=False) as table:
+            campaign = cls.from_table(table, new_classes=options.new_classes, wants=options.wants)
+        if options.has_prompts:
+            source = names.resolve(session, options.prompts)
+            prompts = open_prompts(session, source, columns, campaign.view, campaign.reference, publishes=False)
+            campaign = replace(campaign, view=prompts.view, prompts=prompts)
+        return replace(campaign, wants=parse_wants(options.wants, campaign.view))
+
+    @classmethod
     async def fetch(cls, client: ChainClient, node: WalletNode, campaign: int, report: Report) -> Self:
         """Fetch a campaign's inputs from peers. Raises HydraError, StorageError or UnsupportedModelError."""
         async with node.ephemeral(client) as host:
             policy = await fetch_policy(client, host, campaign)
             reference = await asyncio.to_thread(load_reference, host.ipfs, policy)
+            prompts = await asyncio.to_thread(load_prompts, host.ipfs, policy)
             known = await asyncio.to_thread(_files_from_hub, policy, report)
             models = await asyncio.to_thread(load_models, host.ipfs, policy, known)
-        return cls(policy.view, reference, models, policy.wants, policy.languages)
+        return cls(policy.view, reference, models, policy.wants, policy.languages, prompts)
 
     def read(self, path: Path, options: ReadOptions, report: Report) -> LocalLot:
         """Read a contributor's file or folder. Raises InvalidDataError."""
         with open_table(path, options, report) as table:
-            located = located_items(table, self.view.columns)
+            located = read_answers(table, self.prompts) if self.prompts else located_items(table, self.view.columns)
         return LocalLot(str(path), tuple(item for _, item in located), tuple(where for where, _ in located))
 
     def describe(self, lots: Sequence[LocalLot], standing: Standing) -> tuple[list[dict[str, Any]], list[Coverage]]:
@@ -122,7 +142,7 @@ class LocalCampaign:
             ]
             # These come first, or they would be rejected as copies.
             lots.insert(0, RevealedSubmission(0, "wrong_labels_accepted", tuple(wrong)))
-        rest = replace(self, reference=shuffled[len(held_out) :])
+        rest = replace(self, reference=shuffled[len(held_out) :], prompts=None)
         for entry in rest._score(lots).submissions:
             facts[entry.contributor] = round(float(np.mean(entry.accepted)), 3)
         if facts["honest_accepted"] < MIN_HONEST_ACCEPTED or facts.get("wrong_labels_accepted", 0) > MAX_WRONG_ACCEPTED:
@@ -130,7 +150,7 @@ class LocalCampaign:
         return facts | {"advice": "large enough"}
 
     def _score(self, submissions: Sequence[RevealedSubmission]) -> CampaignScore:
-        rules: dict[str, Any] = {"models": self.models, "wants": self.wants}
+        rules: dict[str, Any] = {"models": self.models, "wants": self.wants, "prompts": self.prompts}
         with using():
             return score_campaign(self.reference, submissions, self.view, seed=0, languages=self.languages, **rules)
 

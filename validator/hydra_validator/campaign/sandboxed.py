@@ -18,7 +18,9 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.piped import BlockService, PipedClient
 from hydra_node.protocol.campaigns.capacity import Capacity, payload_limit
+from hydra_node.protocol.campaigns.coverage import distinct
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
 from hydra_node.system.sandbox.confinement import Grant, Reach
@@ -40,9 +42,11 @@ class CampaignFiles(NamedTuple):
 
     @classmethod
     def of(cls, policy: CampaignPolicy, ipfs: IpfsClient, cluster: str) -> Self:
-        """Return the files that a policy names: its reference and its models."""
+        """Return the files that a policy names: its reference, its prompts and its models."""
         blocks = BlockService(ipfs)
         blocks.allow(policy.reference)
+        if policy.prompts:
+            blocks.allow(policy.prompts.cid)
         for model in policy.models.values():
             blocks.allow(*model.files.values())
         return cls(policy, blocks, cluster)
@@ -188,9 +192,14 @@ def rehearse(policy: CampaignPolicy) -> float:
     with PipedClient() as ipfs:
         models = load_models(ipfs, policy)
         reference = load_reference(ipfs, policy)
-    check_reference(reference, policy.view)
+        prompts = load_prompts(ipfs, policy)
+    check_reference(reference, policy.view, has_prompts=prompts is not None)
     seconds = models.time_item(policy.view.text_bytes)
-    _score(policy, models, reference[:_TRIAL_ITEMS], [RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])], 0)
+    trial = RevealedSubmission(0, "", reference[-_TRIAL_ITEMS:])
+    if prompts:  # the reference need not answer any posted prompt
+        prompts = Prompts.of(prompts.view, prompts.names, trial.items)
+    # A reference may begin with many equal rows.
+    _score(policy, models, distinct(policy.view, reference)[:_TRIAL_ITEMS], [trial], 0, prompts=prompts)
     return seconds
 
 
@@ -198,9 +207,8 @@ def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, clu
     """Score submissions, which are in the order of their commits, here or on a Ray `cluster`."""
     with PipedClient() as ipfs:
         submissions = [_load(ipfs, policy, each) for each in stored]
-        return _score(
-            policy, load_models(ipfs, policy), load_reference(ipfs, policy), submissions, seed, cluster=cluster
-        )
+        models, reference, prompts = load_models(ipfs, policy), load_reference(ipfs, policy), load_prompts(ipfs, policy)
+        return _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:
@@ -209,6 +217,11 @@ def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item
     reference = items.unpack(packed)
     items.check(policy.columns, reference)
     return reference
+
+
+def load_prompts(ipfs: IpfsClient, policy: CampaignPolicy) -> Prompts | None:
+    """Return a policy's prompts, if it has any. Blocks while it fetches them. Raises StorageError."""
+    return download_prompts(ipfs, policy, timeout=None) if policy.prompts else None
 
 
 def load_models(ipfs: IpfsClient, policy: CampaignPolicy, known: Mapping[str, bytes] = MappingProxyType({})) -> Models:
@@ -246,6 +259,7 @@ def _score(
     submissions: Sequence[RevealedSubmission],
     seed: int,
     *,
+    prompts: Prompts | None,
     cluster: str = "",
 ) -> CampaignScore:
     with using(cluster):
@@ -257,4 +271,5 @@ def _score(
             models=models,
             wants=policy.wants,
             languages=policy.languages,
+            prompts=prompts,
         )

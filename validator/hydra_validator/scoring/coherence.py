@@ -96,6 +96,8 @@ def unfitting_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) ->
     distance, excess = _measure_replies(rows.features)
     readable = ~np.isin(rows.language, unreadable)
     rejected = distance < np.where(readable, percentile(usual_distance, 5) / 4, min(1, percentile(usual_distance, 5)))
+    if len(rows) <= _OTHER_REPLIES:  # each reply would be compared with itself
+        return np.asarray(rejected)
     junk_rate = _OTHER_REPLIES / (_OTHER_REPLIES + 1)
     rejected[readable] |= select_junk(excess[readable], excess[readable] >= 0, rate(usual_excess >= 0), junk_rate)
     return np.asarray(rejected)

@@ -13,13 +13,15 @@ import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
-from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
+from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order, is_too_small
 from hydra_node.protocol.campaigns.coverage import GroupCounts, count_reference, distinct
 from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
+from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
 from hydra_validator.scoring.pay import Claim
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows
@@ -111,6 +113,7 @@ def score_campaign(
     models: Models = NO_MODELS,
     wants: Sequence[WantedGroup] = (),
     languages: Sequence[str] = (),
+    prompts: Prompts | None = None,
 ) -> CampaignScore:
     """Score a campaign. Bad submissions get reasons, not exceptions.
 
@@ -122,6 +125,7 @@ def score_campaign(
         models: The pretrained models that the policy pins.
         wants: The groups that the sponsor asks for.
         languages: The ISO 639 codes of the languages that it accepts besides those of the reference.
+        prompts: The prompts that it has posted, if any.
 
     Raises:
         InvalidReferenceError: The reference is too small, too large or malformed.
@@ -131,20 +135,21 @@ def score_campaign(
     from hydra_validator.scoring.scorer import Scorer
     from hydra_validator.scoring.unread import UnreadScorer
 
-    check_reference(reference, view)
+    check_reference(reference, view, has_prompts=prompts is not None)
     submitted = [item for entry in submissions if not entry.fault for item in entry.items]
     if not submitted:
         return CampaignScore(tuple(_unscored(entry) for entry in submissions))
 
     # Learn from the reference.
     known = in_random_order(view, reference)
+    authorship = Authorship.of(prompts)
     scorer: Scorer | UnreadScorer
-    if view.modality not in MODALITIES:
-        scorer = UnreadScorer(view, set(map(view.content, known)))
+    if view.modality not in MODALITIES or is_too_small(view, known):
+        scorer = UnreadScorer(view, authorship, set(map(view.content, known)))
         encode = scorer.encode
     else:
         encoder = fit_encoder(view, models, known, seed)
-        scorer = Scorer.fit(reference, encoder, Abstention.of(view, reference, languages), seed)
+        scorer = Scorer.fit(reference, encoder, Abstention.of(view, reference, languages), authorship, seed)
         encode = encoder.encode
 
     # Screen and encode the items of all submissions together, so that many small ones keep every core busy too.
@@ -155,28 +160,37 @@ def score_campaign(
 
     # Judge the submissions in order, since a copy belongs to the first, and apply the sponsor's policy.
     tally = Tally(view, wants)
+    answered = AnsweredPrompts(prompts) if prompts else None
     scores = []
     for entry in submissions:
         if entry.fault or not entry.items:
             scores.append(_unscored(entry))
             continue
-        own_rows = rows.take(np.array([row_of[item] for item in entry.items if item in row_of], np.int64))
-        score = _score_submission(scorer, entry, [faults[item] for item in entry.items], own_rows)
+        own_faults = [faults[item] for item in entry.items]
+        if answered:
+            own_faults = answered.find_faults(entry.contributor, entry.items, own_faults)
+        places = [row_of[item] for item, fault in zip(entry.items, own_faults, strict=True) if not fault]
+        score = _score_submission(scorer, entry, own_faults, rows.take(np.array(places, np.int64)))
+        if answered:
+            answered.add(entry.contributor, itertools.compress(entry.items, score.accepted))
+            if entry.standing is Standing.STRANGER:  # it may have taken its answers from earlier submissions
+                score = replace(score, unchecked=tuple(np.flatnonzero(score.accepted).tolist()))
         scores.append(tally.add(score, entry.items))
     return CampaignScore(tuple(scores), tally.groups(reference))
 
 
-def check_reference(items: Sequence[Item], view: RowView) -> None:
+def check_reference(items: Sequence[Item], view: RowView, *, has_prompts: bool = False) -> None:
     """Raise InvalidReferenceError unless items can be measured against these."""
     remedy = "use another reference set; for texts, put one in each row of a CSV or JSONL file"
     for place, item in enumerate(items):
         if not view.is_well_formed(item):
             raise InvalidReferenceError(f"item {place} of the reference set is malformed or blank", remedy=remedy)
     count = len(distinct(view, items))
-    if count < MIN_REFERENCE or len(items) > MAX_REFERENCE:
+    least = 1 if has_prompts else MIN_REFERENCE
+    if count < least or len(items) > MAX_REFERENCE:
         raise InvalidReferenceError(
             f"the reference set has {len(items)} items, {count} of them distinct",
-            expected=f"{MIN_REFERENCE} to {MAX_REFERENCE}",
+            expected=f"{least} to {MAX_REFERENCE}",
             remedy=remedy,
         )
 

@@ -19,6 +19,7 @@ from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
+from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
@@ -53,6 +54,7 @@ class Scorer:
     """Scores submissions in commit order, since a copy belongs to the first."""
 
     view: RowView
+    authorship: Authorship
     seed: int
     abstention: Abstention
     unreadable_languages: list[str]
@@ -67,7 +69,14 @@ class Scorer:
     need: Need
 
     @classmethod
-    def fit(cls, whole_reference: Sequence[Item], encoder: Encoder, abstention: Abstention, seed: int) -> Self:
+    def fit(
+        cls,
+        whole_reference: Sequence[Item],
+        encoder: Encoder,
+        abstention: Abstention,
+        authorship: Authorship,
+        seed: int,
+    ) -> Self:
         """Fit on a reference set, with its repeats. The `seed` is unknown to contributors."""
         items = in_random_order(encoder.view, whole_reference)
         reference = Rows.join(map_pieces(encoder.encode, items))
@@ -84,6 +93,7 @@ class Scorer:
         covered_classes = encoder.view.classes - len(abstention.thin_classes)
         return cls(
             view=encoder.view,
+            authorship=authorship,
             seed=seed,
             abstention=abstention,
             unreadable_languages=unreadable,
@@ -93,7 +103,7 @@ class Scorer:
             repeats=_fit_repeats(whole_reference, items, reference, encoder),
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
-            signals=_signals(encoder, unreadable),
+            signals=[] if authorship is Authorship.SPONSOR else _signals(encoder, unreadable),
             labels=LabelChecker.fit(reference) if covered_classes > 1 else None,
             need=Need.fit(reference, encoder.view.classes),
         )
@@ -108,12 +118,7 @@ class Scorer:
         anomaly = self.detector.score(rows.features)
 
         # New? Copies go first, or they would vouch for their sources and dilute the evidence against junk.
-        novelty = np.zeros(len(rows))
-        repeated = self._find_repeated(items)
-        copies = repeated.copy()
-        copies[~repeated], novelty[~repeated] = self.duplicates.find(rows.take(~repeated))
-        translatable = foreign & ~unreadable & ~copies
-        copies[translatable] = self.duplicates.find_translations(rows.take(translatable))
+        repeated, copies, novelty = self._find_copies(items, rows, translatable=foreign & ~unreadable)
         reasons[copies] = rule.NEAR_DUPLICATE
         reasons[repeated] = rule.EXACT_DUPLICATE
 
@@ -132,7 +137,8 @@ class Scorer:
         if len(fresh):
             for reason, signal in self.signals:
                 reasons[fresh[signal(self.sample, rows.take(fresh))]] = reason
-        reasons[(self.topic.find_unrelated(rows) & has_known_topic) | rows.absurd] = rule.OUT_OF_DISTRIBUTION
+        absurd = rows.absurd & (self.authorship is not Authorship.SPONSOR)
+        reasons[(self.topic.find_unrelated(rows) & has_known_topic) | absurd] = rule.OUT_OF_DISTRIBUTION
 
         # Repeats that chance explains count neither for nor against a submission, and stay if its new items do.
         recurring = self._find_recurring(rows, reasons, is_invited=is_invited)
@@ -158,6 +164,20 @@ class Scorer:
         unchecked |= np.array([self.abstention.is_partly_unread(self.view, item) for item in items])
         buckets = rule.share_with_repeats(np.where(is_new, buckets, 0), accepted & ~is_new)
         return ScoredItems(buckets, reasons, unchecked & accepted, anomaly, novelty)
+
+    def _find_copies(self, items: Sequence[Item], rows: Rows, translatable: Mask) -> tuple[Mask, Mask, Values]:
+        """Return which items (n,) are exact copies, which are copies of any kind, and their novelty."""
+        if self.authorship is not Authorship.CONTRIBUTOR:
+            # The answers to a prompt share its content, and the right ones share the rest too.
+            none = np.zeros(len(rows), np.bool_)
+            return none, none, np.ones(len(rows))
+        novelty = np.zeros(len(rows))
+        repeated = self._find_repeated(items)
+        copies = repeated.copy()
+        copies[~repeated], novelty[~repeated] = self.duplicates.find(rows.take(~repeated))
+        translatable = translatable & ~copies
+        copies[translatable] = self.duplicates.find_translations(rows.take(translatable))
+        return repeated, copies, novelty
 
     def _find_repeated(self, items: Sequence[Item]) -> Mask:
         """Return which items occurred before, byte for byte."""
@@ -197,6 +217,8 @@ class Scorer:
 
     def _has_known_topic(self, rows: Rows, unreadable: Mask, *, is_invited: bool) -> Mask:
         """Return which items (n,) the reference is a measure for."""
+        if self.authorship is not Authorship.CONTRIBUTOR:
+            return np.zeros(len(rows), np.bool_)  # the sponsor chose the topic
         if isinstance(self.topic, TableTopic):
             return np.ones(len(rows), np.bool_)  # it looks only for noise
         # Neither a thin label nor an invitation excuses random letters, unless the reference consists of such codes.

@@ -93,6 +93,7 @@ class Table:
         self._publishes = publishes
         self._screening = PersonalDataScan() if publishes else None  # None once there is nothing left to decide
         self._left_out: set[int] = set()
+        self._answer_columns: Sequence[str] = ()
         self._located_photos = 0
         self._optional: set[str] = set()  # the columns that --drop can omit: none, if other data decides them
 
@@ -121,6 +122,25 @@ class Table:
         self.report(f"read {self.count:,} row(s) from {self.name}")
         for (name, value), count in self._skipped.items():
             self.report(f"left out {count:,} row(s) whose {name!r} is {value!r}")
+
+    def keep_answered(self, asked: Sequence[str], shown: Collection[str]) -> None:
+        """Leave out the rows of a form in which all `asked` columns are blank, and the columns that were only `shown`.
+
+        Raises:
+            InvalidDataError: No row has an answer.
+        """
+        total = self.count
+        self._answer_columns = asked
+        answered = sum(1 for _ in self._plain_records())
+        if not answered:
+            raise InvalidDataError(f"{self.name} has no answers", remedy=f"fill in {abbreviate(asked)}, and save it")
+        if answered < total:
+            self.report(f"left out {total - answered:,} row(s) without an answer")
+            self._screening = PersonalDataScan() if self._publishes else None  # it knows rows by their number
+            self.profiles = {}
+            self.count = 0
+            self.scan()
+        self.profiles = {name: each for name, each in self.profiles.items() if name not in shown}
 
     def screen(self, published: Collection[str], optional: Collection[str] = ()) -> None:
         """Apply `options.personal_data` to the columns that will be published, of which some may be `optional`.
@@ -378,6 +398,8 @@ class Table:
             if reasons := [(name, value) for name, value in skipped if values.to_name(record.get(name)) == value]:
                 self._skipped.update(reasons)
                 continue
+            if self._answer_columns and all(_is_blank(record.get(name)) for name in self._answer_columns):
+                continue
             try:
                 merged = labels.merge_indicators(record, self.options.label)
             except ValueError as error:
@@ -555,6 +577,10 @@ def _unused_kind(profile: ColumnProfile) -> Kind:
     if profile.counts["audio"]:
         return "audio"
     return "image" if profile.sizes else "text"
+
+
+def _is_blank(cell: Any) -> bool:
+    return cell is None or (isinstance(cell, str) and not cell.strip())
 
 
 def _refuse_personal_names(columns: Collection[str]) -> None:

@@ -18,6 +18,7 @@ import numpy as np
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns import languages
 from hydra_node.protocol.campaigns.coverage import distinct
+from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.view import RowView
 
 UNCHECKED_PERCENT = 50
@@ -59,6 +60,11 @@ class Abstention:
     def is_partly_unread(self, view: RowView, item: Item) -> bool:
         """Return whether a job would train on a part of a well-formed item that no signal judges."""
         return bool(view.unchecked_columns) or not view.system_prompts(item) <= self.system_prompts
+
+
+def is_too_small(view: RowView, reference: Sequence[Item]) -> bool:
+    """Return whether no signal can learn from a reference. Only a campaign with prompts may have such a one."""
+    return len(distinct(view, reference)) < MIN_REFERENCE
 
 
 def in_random_order(view: RowView, reference: Sequence[Item]) -> list[Item]:

@@ -1,7 +1,7 @@
 """The campaign policy: a requirements document whose hash is stored on chain."""
 
 import hashlib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Annotated, Any, Literal, Self
 
@@ -9,7 +9,7 @@ import msgspec
 from msgspec import Meta, ValidationError
 
 from hydra_node.datasets import items
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
@@ -43,6 +43,31 @@ class PinnedModel(Document, frozen=True, kw_only=True):
     size: Annotated[int, Meta(ge=0, le=MAX_MODEL_BYTES)]  # bytes of all files
 
 
+class PostedPrompts(Document, frozen=True, kw_only=True):
+    """The prompts that contributors answer. See `prompts`."""
+
+    columns: tuple[str, ...]  # the names of those that the sponsor supplies
+    cid: Annotated[str, Meta(max_length=128)]  # of the prompts, packed like a submission
+    count: Annotated[int, Meta(ge=1, le=items.MAX_ITEMS)]
+
+
+def check_supplied(columns: Sequence[Column], supplied: Collection[str]) -> None:
+    """Raise InvalidPolicyError unless prompts with the `supplied` columns give something and ask for something."""
+    trained = [column.name for column in columns if column.role not in ("unused", "system", "tools")]
+    names = set(supplied)
+    if names.isdisjoint(trained) or not names <= {column.name for column in columns}:
+        raise InvalidPolicyError(
+            "the columns of the prompts do not match those of the reference",
+            expected=f"some of {abbreviate(trained, 20)}",
+            remedy="name them alike",
+        )
+    if names.issuperset(trained):
+        raise InvalidPolicyError(
+            f"the prompts have all columns of the reference ({abbreviate(trained)}), so nothing is left to answer",
+            remedy="give the answers a column of their own in the reference, and leave it out of the prompts",
+        )
+
+
 def check_roles(view: RowView, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
     unusable = sorted(role for role in roles if role != "encoder" or not view.is_picture)
@@ -62,6 +87,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     instructions: Annotated[str, Meta(max_length=2000)] = ""  # for contributors; validators do not read them
     columns: tuple[Column, ...]  # of the rows to collect; those with the role "unused" name groups
     reference: str  # CID of the sponsor's clean reference set, packed like a submission
+    prompts: PostedPrompts | None = None  # if set, every item must answer one of them
     license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]
@@ -87,6 +113,8 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
         except HydraError as error:
             raise ValueError(str(error)) from error
         check_roles(self.view, self.models)
+        if self.prompts:
+            check_supplied(self.columns, self.prompts.columns)
 
     def wanted_items(self, budget: int) -> int:
         """Return how many ordinary items `budget` wei pay for."""

@@ -16,7 +16,7 @@ from hydra_node.datasets.campaign_manifest import Manifest, save
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
-from hydra_node.datasets.readers.table import open_table
+from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.errors import HydraError
 from hydra_node.events import Listener, Notice, Scored, Topic
 from hydra_node.ipfs.ipld.cid import Cid
@@ -26,12 +26,14 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
 from hydra_node.roles.contributor.admission import Admission, find_admission, redemption_message
+from hydra_node.roles.contributor.prompts import check_answers, warn_of_second_answers
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter, forget_submission, prepare_items
 from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.datasets import manifest_entry
@@ -60,10 +62,14 @@ def submit(
         async with node.guest(client) as host:
             submitter = Submitter(host, client, node.secrets(), campaign, report)
             policy = await submitter.policy()
-            found = await asyncio.to_thread(to_items, table, policy.columns)
+            prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy) if policy.prompts else None
+            found = await asyncio.to_thread(_read_items, table, policy, prompts)
             prepared = await asyncio.to_thread(prepare_items, policy, found, table.name)
             await asyncio.to_thread(warn_of_languages, session.note, table.name, policy.view, found, policy.languages)
-            return policy, prepared, await submitter.is_committed(prepared)
+            is_committed = await submitter.is_committed(prepared)
+            if prompts and not is_committed:
+                await asyncio.to_thread(warn_of_second_answers, session, host.ipfs, campaign, prompts, found)
+            return policy, prepared, is_committed
 
     async def contribute(report: Listener) -> int:
         async with node.shared(client, campaign) as host:
@@ -96,6 +102,10 @@ def submit(
         if not wait:  # the bond may be at stake already, and nobody else would reveal the data
             session.daemon.ensure_running(session)
         raise
+
+
+def _read_items(table: Table, policy: CampaignPolicy, prompts: Prompts | None) -> list[Item]:
+    return check_answers(table, prompts) if prompts else to_items(table, policy.columns)
 
 
 def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admission:

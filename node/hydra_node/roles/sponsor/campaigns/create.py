@@ -17,9 +17,17 @@ from hydra_node.events import CampaignCreated, Listener
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import Capacity, plan_capacity
 from hydra_node.protocol.campaigns.coverage import count_reference
-from hydra_node.protocol.campaigns.policy import FEE_ITEMS, TABLE_FEE_ITEMS, CampaignPolicy, PinnedModel
+from hydra_node.protocol.campaigns.policy import (
+    FEE_ITEMS,
+    MIN_ITEMS,
+    TABLE_FEE_ITEMS,
+    CampaignPolicy,
+    InvalidPolicyError,
+    PinnedModel,
+)
 from hydra_node.protocol.campaigns.reading import infer_columns, to_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.protocol.terms import (
@@ -38,6 +46,7 @@ from hydra_node.roles.sponsor.availability import NO_TRAINERS, warn_if_unserved
 from hydra_node.roles.sponsor.campaigns import names, reference
 from hydra_node.roles.sponsor.campaigns.follow import follow, resume
 from hydra_node.roles.sponsor.campaigns.inviting import invite_once
+from hydra_node.roles.sponsor.campaigns.prompts import open_prompts
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
@@ -73,10 +82,17 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         )
         view = policy.view
         examples = to_items(table, policy.columns)
+    prompts = None
+    prompt_source = names.resolve(session, request.prompts)
+    if request.has_prompts:
+        prompts = open_prompts(session, prompt_source, request.columns, view, examples, publishes=True)
+        view = prompts.view
+        policy = policy.replace(columns=view.columns)
     packed = items.pack(examples)
     wants = parse_wants(request.wants, view)
     client = session.signer
-    key = request_key(request, client.currency, "reference", "encoder", "language_model", reference=source)
+    inputs = ("reference", "prompts", "encoder", "language_model")
+    key = request_key(request, client.currency, *inputs, reference=source, prompts=prompt_source)
     resumed = resume_opening(session, key)
     if resumed:
         _invite(session, resumed, key, invited, session.report)
@@ -84,12 +100,11 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         return resumed
 
     declared = names.declared_languages(session, request.reference, view, request.languages)
-    languages = reference.note_unchecked(session.note, view, examples, declared).languages
-    models = reference.locate_models(view, request.encoder, request.language_model, session.note, languages)
+    languages, models = reference.plan_checks(session.note, view, examples, declared, request)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(view, len(examples), request.max_submissions, request.max_items or 0, sizes)
-    offer, terms, price = quote_campaign(client, request, empty)
+    offer, terms, price = quote_campaign(client, request, empty, len(prompts or ()))
     decided = {
         "max_items": terms.max_items,
         "price_wei": price,
@@ -98,7 +113,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
         "reference_counts": count_reference(view, wants, examples),
     }
     policy = CampaignPolicy.from_fields(**policy.to_dict() | decided)
-    _note_reference(session, policy, examples)
+    _note_reference(session, policy, examples, has_prompts=request.has_prompts)
     ledger = ReviewStore.of(session.config.home, client)
     marked = ledger.invitees(client.address)
     if marked:
@@ -109,7 +124,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
 
     def publish(ipfs: IpfsClient, report: Listener) -> int:
         pinned = {role: add_model(ipfs, *model) for role, model in models.items()}
-        published = policy.replace(reference=str(ipfs.add(packed)), models=pinned)
+        posted = prompts.publish(ipfs) if prompts else None
+        published = policy.replace(reference=str(ipfs.add(packed)), prompts=posted, models=pinned)
         number = escrow_reward(client, ipfs, published, offer, terms, key=key)
         report(CampaignCreated(f"campaign {number} is open", campaign=number, reward_wei=offer.reward, job=number))
         return number
@@ -158,7 +174,9 @@ def _invite(session: Session, number: int, key: str, named: Sequence[str], repor
     ledger.remove_invitees(client.address, marked)
 
 
-def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacity) -> tuple[Offer, CampaignTerms, int]:
+def quote_campaign(
+    client: ChainClient, request: CampaignRequest, empty: Capacity, prompt_count: int = 0
+) -> tuple[Offer, CampaignTerms, int]:
     """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
 
     Raises:
@@ -166,7 +184,7 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
     """
     parse = client.currency.parse
     reward = positive_amount(request.reward, client.currency)
-    wanted = max(empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
+    wanted = max(prompt_count or empty.reference_items, MIN_DEFAULT_ITEMS) if request.items is None else request.items
     capacity = plan_capacity(empty, wanted, request.window, client.ceilings)
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
@@ -183,7 +201,7 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
         bond=bond,
         max_total_items=capacity.max_total_items,
         stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
-        invited_only=bool(empty.view.unchecked_columns) if request.invited_only is None else request.invited_only,
+        invited_only=_is_invited_only(request, empty.view, prompt_count),
     )
     capacity.check(window)
     capacity.check_ceilings(client.ceilings)
@@ -192,12 +210,24 @@ def quote_campaign(client: ChainClient, request: CampaignRequest, empty: Capacit
     return offer, terms, price
 
 
-def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence[Item]) -> None:
+def _is_invited_only(request: CampaignRequest, view: RowView, prompt_count: int) -> bool:
+    """By default, strangers are admitted only where validators can tell their work from junk and from copies."""
+    if request.invited_only is None:
+        return bool(view.unchecked_columns or prompt_count)
+    if not request.invited_only and 0 < prompt_count < MIN_ITEMS:
+        raise InvalidPolicyError(
+            f"a stranger must answer at least {MIN_ITEMS} prompts, but there are only {prompt_count}",
+            remedy="post more, or remove --open",
+        )
+    return request.invited_only
+
+
+def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence[Item], *, has_prompts: bool) -> None:
     """Tell the sponsor what is weak about its reference set."""
     reference.note_duplicates(session.note, policy.view, examples)
-    reference.check_size(session.note, policy.view, examples)
+    reference.check_size(session.note, policy.view, examples, has_prompts=has_prompts)
     reference.note_wants(session.note, policy.view, policy.wants, examples)
-    reference.note_blind_spots(session.note, policy.view)
+    reference.note_blind_spots(session.note, policy.view, has_prompts=has_prompts)
     first, *others = policy.view.content_columns
     if first.kind == "array" and not others:
         arrays = np.array([policy.view.cells(item)[first.name] for item in examples[:256]])

@@ -11,7 +11,7 @@ from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.models.options import Note
-from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention
+from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention, is_too_small
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
 from hydra_node.protocol.campaigns.languages import check_codes
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_roles
@@ -19,6 +19,7 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, is_editable
 from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_node.system.terminal import pluralize
 
 _BLIND_SPOTS = {
@@ -32,6 +33,20 @@ _BLIND_SPOTS = {
     "image": ("whether a photo is the contributor's own, or was generated",),
     "audio": ("whose voice a recording holds, or whether it was generated",),
 }
+
+
+def plan_checks(
+    note: Note, view: RowView, reference: Sequence[Item], declared: Sequence[str], options: ScoringOptions
+) -> tuple[tuple[str, ...], dict[str, tuple[str, dict[str, Path]]]]:
+    """Return the accepted languages and the result of `locate_models`, and say what stays unchecked.
+
+    Both are empty if the reference is too small for any check. Raises HydraError.
+    """
+    if options.has_prompts and is_too_small(view, reference):
+        note(f"WARNING: with fewer than {MIN_REFERENCE} answered examples, every answer is paid unchecked, even noise")
+        return (), {}
+    languages = note_unchecked(note, view, reference, declared).languages
+    return languages, locate_models(view, options.encoder, options.language_model, note, languages)
 
 
 def locate_models(
@@ -85,7 +100,7 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
     return abstention
 
 
-def note_blind_spots(note: Note, view: RowView) -> None:
+def note_blind_spots(note: Note, view: RowView, *, has_prompts: bool = False) -> None:
     """Say what scoring cannot tell about this kind of data, while the sponsor can still decide not to pay for it."""
     spots = list(_BLIND_SPOTS[view.modality])
     if view.classes > 1:
@@ -95,6 +110,8 @@ def note_blind_spots(note: Note, view: RowView) -> None:
         spots.append("whether an item comes from the group that it names")
     if any(column.kind == "messages" or column.role in ("system", "tools") for column in view.columns):
         spots.append("what a system prompt says: an item with one that the reference lacks is accepted unchecked")
+    if has_prompts:
+        spots.append("a label or a written answer from a copy of somebody else's, so strangers' items are unchecked")
     spots.append("a neighboring topic from a group that the reference lacks, so they may pay for it")
     note("review the dataset before you use it, because validators cannot tell:")
     for spot in spots:
@@ -109,10 +126,12 @@ def note_duplicates(note: Note, view: RowView, reference: Sequence[Item]) -> Non
         note(f"the reference set has {duplicates}; scoring uses its {pluralize(count, 'distinct item')}")
 
 
-def check_size(note: Note, view: RowView, reference: Sequence[Item]) -> None:
+def check_size(note: Note, view: RowView, reference: Sequence[Item], *, has_prompts: bool = False) -> None:
     """Raise InvalidPolicyError for a reference set that validators would decline, and warn of a small one."""
     count = len(distinct(view, reference))
     size = f"the reference set has only {count} items that differ"
+    if count < MIN_REFERENCE and has_prompts:
+        return  # `plan_checks` has warned
     if count < MIN_REFERENCE:
         raise InvalidPolicyError(size, expected=f"at least {MIN_REFERENCE}, and better {ADVISED_REFERENCE} or more")
     if count < ADVISED_REFERENCE:

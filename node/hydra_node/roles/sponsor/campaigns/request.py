@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 from msgspec import Meta
 
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
 from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
 from hydra_node.roles.participant.account import Amount
@@ -18,8 +19,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class ScoringOptions(Options):
-    """A campaign's pretrained models and wanted groups, which `hydra-validator score` can try without a campaign."""
+    """A campaign's prompts, models and wanted groups, which `hydra-validator score` can try without a campaign."""
 
+    prompts: Annotated["Source", COMMON] = ""
+    """Sentences to read, questions to answer or items to label: a table with those columns of the reference that you
+    supply, a folder of photos, or a .txt file with one on each line. They become public."""
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
     """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, brightness,
     grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn."""
@@ -32,14 +36,19 @@ class ScoringOptions(Options):
     language_model: str = ""
     """Model that finds word salad, or "none". Default: distilgpt2."""
 
+    @property
+    def has_prompts(self) -> bool:
+        """Whether `prompts` is given."""
+        return _is_given(self.prompts)
+
 
 @dataclass(frozen=True, kw_only=True)
 class CampaignRequest(ScoringOptions):
     """A call for data. Amounts are tokens, such as 1000 or "0.5 USDC"."""
 
-    reference: Annotated["Source", COMMON]
-    """Clean examples, which define an item and become public. A file, folder, hub dataset, CID or campaign:N with at
-    least 22 distinct items, and better 120 or more.
+    reference: Annotated["Source", COMMON] = ""
+    """Required: clean examples, which define an item and become public. A file, folder, hub dataset, CID or campaign:N
+    with at least 22 distinct items, and better 120 or more. With prompts, one answered example is enough.
 
     It may also be a DataFrame, a `datasets.Dataset`, a `Campaign` or a `Dataset`.
     """
@@ -63,12 +72,12 @@ class CampaignRequest(ScoringOptions):
     """Encrypt submissions for the validators and you."""
     items: Annotated[int | None, Meta(ge=MIN_ITEMS), COMMON] = None
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
-    Default: as many as the reference has, or 100 if that is more."""
+    Default: the number of prompts or else of reference items, or 100 if that is more."""
     invite: Annotated[Sequence[str], COMMON] = ()
     """Addresses or wallet names of contributors that you trust."""
     invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
-    check a column."""
+    check a column or there are prompts."""
     max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
     """The most items in a submission. Default: by their size."""
     max_submissions: Annotated[int, Meta(ge=64, le=MAX_SUBMISSIONS)] = 64
@@ -90,3 +99,16 @@ class CampaignRequest(ScoringOptions):
         from hydra_node.roles.sponsor.campaigns.names import check_source  # --help should not wait for pyarrow
 
         check_source("reference", self.reference)
+        check_source("prompts", self.prompts)
+        if not _is_given(self.reference):
+            remedy = "pass clean examples of what you want"
+            if self.has_prompts:
+                remedy = (
+                    "answer at least one prompt yourself, and pass that; for speech, it is a folder with your "
+                    "recording and a metadata.csv that has the columns file_name and text"
+                )
+            raise InvalidOptionError("--reference is missing", remedy=remedy)
+
+
+def _is_given(source: "Source") -> bool:
+    return not isinstance(source, str) or bool(source)  # a DataFrame has no truth value

@@ -1,0 +1,105 @@
+"""Prompts: the sentences to read, questions to answer or items to label that a sponsor has posted.
+
+A prompt is an item of only those columns that the sponsor supplies. An answer is a complete row, which repeats its
+prompt's cells byte for byte. So a dataset needs nothing but its submissions.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Self
+
+from hydra_node.datasets import items
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.errors import InvalidDataError, MalformedSubmissionError
+from hydra_node.datasets.items import Cells, Item
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
+from hydra_node.protocol.campaigns.policy import CampaignPolicy, PostedPrompts
+from hydra_node.protocol.campaigns.view import RowView
+
+MAX_PROMPTS_BYTES = 64 * 2**20
+"""The size of all prompts of a campaign, which every contributor's computer and every gateway downloads."""
+_BYTES_PER_ENTRY = 128  # that Python needs to hold and to index a prompt
+
+
+@dataclass(frozen=True)
+class Prompts:
+    """A campaign's prompts. Each is known by its index.
+
+    Attributes:
+        view: All columns of the campaign.
+        names: The names of the columns that the sponsor supplies.
+        posted: The distinct prompts.
+    """
+
+    view: RowView
+    names: tuple[str, ...]
+    posted: tuple[Item, ...]
+
+    @classmethod
+    def of(cls, view: RowView, names: Sequence[str], answers: Iterable[Item]) -> Self:
+        """Return the prompts that complete rows answer, if the sponsor supplies the columns with these `names`."""
+        empty = cls(view, tuple(names), ())
+        return cls(view, empty.names, tuple(dict.fromkeys(map(empty.prompt_in, answers))))
+
+    def __len__(self) -> int:
+        return len(self.posted)
+
+    @cached_property
+    def columns(self) -> tuple[Column, ...]:
+        """The columns that the sponsor supplies."""
+        return tuple(column for column in self.view.columns if column.name in self.names)
+
+    @cached_property
+    def answer_columns(self) -> tuple[Column, ...]:
+        """The columns that a contributor fills in, including those of groups."""
+        return tuple(column for column in self.view.columns if column.name not in self.names)
+
+    @property
+    def nbytes(self) -> int:
+        """The approximate size in memory."""
+        return sum(len(prompt) + _BYTES_PER_ENTRY for prompt in self.posted)
+
+    def row(self, index: int) -> Cells:
+        """Return the values of a prompt by column name."""
+        return items.parse(self.columns, self.posted[index])
+
+    def prompt_in(self, item: Item) -> Item:
+        """Return the sponsor's part of a complete row. Raises InvalidDataError."""
+        cells = items.split(self.view.columns, item)
+        return items.join(cells[column.name] for column in self.columns)
+
+    def find(self, item: Item) -> int | None:
+        """Return the index of the prompt that an untrusted item answers, or None if it answers none."""
+        try:
+            return self._indices.get(self.prompt_in(item))
+        except InvalidDataError:
+            return None
+
+    def publish(self, ipfs: IpfsClient) -> PostedPrompts:
+        """Store and pin the prompts, and return their entry for the policy. Blocking."""
+        return PostedPrompts(columns=self.names, cid=str(ipfs.add(items.pack(self.posted))), count=len(self))
+
+    @cached_property
+    def _indices(self) -> dict[Item, int]:
+        return {prompt: index for index, prompt in enumerate(self.posted)}
+
+
+def download_prompts(ipfs: IpfsClient, policy: CampaignPolicy, timeout: float | None = FETCH_TIMEOUT) -> Prompts:
+    """Fetch and check the prompts of a policy that has some. Blocking.
+
+    Raises:
+        StorageError: They are unavailable or too large.
+        MalformedSubmissionError: They are not what the policy says.
+    """
+    declared = policy.prompts
+    assert declared is not None
+    packed = ipfs.cat(Cid.parse(declared.cid), MAX_PROMPTS_BYTES, timeout=timeout)
+    prompts = Prompts(policy.view, declared.columns, items.unpack(packed, max_items=declared.count))
+    distinct = len(set(prompts.posted))
+    if distinct != declared.count:
+        raise MalformedSubmissionError(f"the campaign has {distinct} distinct prompts", expected=str(declared.count))
+    items.check(prompts.columns, prompts.posted)
+    return prompts

@@ -1,0 +1,125 @@
+"""A contributor's prompts: get those that are most needed, and check the answers before any fee is paid."""
+
+import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+
+from hydra_node.chain.bindings.events import Revealed
+from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.items import Item
+from hydra_node.datasets.readers.table import Table
+from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.events import Listener
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.protocol.campaigns.answer_sheet import heading, read_answers, write_sheet
+from hydra_node.protocol.campaigns.assignment import (
+    AnswerLog,
+    Answers,
+    download_answers,
+    most_needed,
+    starting_point,
+)
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
+from hydra_node.protocol.campaigns.schedule import has_closed
+from hydra_node.roles.contributor.admission import find_admission
+from hydra_node.roles.participant.datasets import key_ring
+from hydra_node.roles.participant.documents import fetch_policy
+from hydra_node.roles.participant.invitation_links import key_of
+from hydra_node.session.node import WalletNode
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
+
+DEFAULT_COUNT = 50
+_SHOWN_CLASSES = 200
+
+
+def save_prompts(session: Session, campaign: int, folder: Path, count: int, invitation: str) -> Path:
+    """Write a sheet with the most needed prompts, and return its file. See `Campaign.prompts`."""
+    if count < 1:
+        raise InvalidOptionError(f"--count is {count}", expected="at least 1")
+    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+        raise HydraError(f"{folder} already exists, and may hold your answers", remedy="name a new folder")
+    link_key = key_of(invitation, campaign).address if invitation else ""
+    client = session.signer
+    client.history.refresh()
+    # Nobody should find out only after the work that it cannot be submitted.
+    room = find_admission(client.history, campaign, client.address, link_key).room
+    if has_closed(client, campaign):
+        raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
+
+    async def fetch(_: Listener) -> tuple[CampaignPolicy, Prompts, list[Answers]]:
+        async with WalletNode(session).guest(client) as host:
+            policy = await fetch_policy(client, host, campaign)
+            if policy.prompts is None:
+                raise HydraError(f"campaign {campaign} has no prompts", remedy="send your own data with: data submit")
+            prompts = await asyncio.to_thread(download_prompts, host.ipfs, policy)
+            answers = await asyncio.to_thread(_answers, session, host.ipfs, campaign, prompts, only_own=policy.sealed)
+            return policy, prompts, answers
+
+    policy, prompts, answers = session.run(fetch)
+    start = starting_point(client.history, campaign, client.address, link_key)
+    chosen = most_needed(len(prompts), answers, client.address, start, min(count, room))
+    if not chosen:
+        raise HydraError(f"you have answered all prompts of campaign {campaign}")
+    folder.mkdir(parents=True, exist_ok=True)
+    sheet = write_sheet(folder, prompts, chosen)
+    if policy.instructions:
+        session.note(f"the sponsor writes: {' '.join(policy.instructions.split())}")
+    session.note(f"{sheet} has {len(chosen):,} of {len(prompts):,} prompts. Leave a row blank to skip it, or fill in:")
+    for column in prompts.answer_columns:
+        session.note(f"  {heading(column)!r}: {_describe(column)}")
+    return sheet
+
+
+def check_answers(table: Table, prompts: Prompts) -> list[Item]:
+    """Return the items of a table. Raises InvalidDataError for a row whose prompt the sponsor has not posted."""
+    located = read_answers(table, prompts)
+    unknown = [where for where, item in located if prompts.find(item) is None]
+    if unknown:
+        raise InvalidDataError(
+            f"no prompt of the campaign matches {pluralize(len(unknown), 'row')}, such as {unknown[0]}",
+            expected=f"{abbreviate(prompts.names)} exactly as the sponsor posted it",
+            remedy="get a sheet to fill in with: hydra-node data prompts",
+        )
+    return [item for _, item in located]
+
+
+def warn_of_second_answers(
+    session: Session, ipfs: IpfsClient, campaign: int, prompts: Prompts, found: Sequence[Item]
+) -> None:
+    """Warn of items that answer a prompt again. It is allowed, since the first answer may yet be rejected. Blocking."""
+    earlier = [each.prompts for each in _answers(session, ipfs, campaign, prompts, only_own=True)]
+    again = len(found) - len(set(map(prompts.find, found)).difference(*earlier))
+    if again:
+        session.note(f"WARNING: {again:,} of {len(found):,} rows answer a prompt again; only one answer is paid")
+
+
+def _answers(session: Session, ipfs: IpfsClient, campaign: int, prompts: Prompts, *, only_own: bool) -> list[Answers]:
+    """Read the campaign's submissions. In a sealed one, a contributor has the keys of only its own."""
+    client = session.signer
+    keys = {str(record.payload): record.keys for record in key_ring(session).all()}
+
+    def download(reveal: Revealed) -> frozenset[int]:
+        return download_answers(ipfs, prompts, reveal, keys.get(reveal.cid))
+
+    log = AnswerLog(client.history, campaign)
+    unavailable = log.read(download, client.address if only_own else "")
+    if unavailable:
+        session.note(f"could not fetch {pluralize(unavailable, 'submission')}, whose answers are therefore not counted")
+    return log.answers()
+
+
+def _describe(column: Column) -> str:
+    """Say what belongs in a column of a sheet."""
+    names = abbreviate(column.names, _SHOWN_CLASSES)
+    if column.role == "unused":
+        return f"optional, such as {abbreviate(column.names)}" if names else "an optional number"
+    return {
+        "audio": "the name of your recording, saved in the same folder",
+        "image": "the name of your photo, saved in the same folder",
+        "category": f"one of {names}",
+        "categories": f'a list like ["a", "b"], of {names}',
+        "tags": f"a tag for each word, of {names}",
+    }.get(column.kind, column.describe())

@@ -1,0 +1,141 @@
+"""Read a sponsor's prompts, and fit the campaign's columns to them."""
+
+import dataclasses
+import math
+from collections.abc import Sequence
+from pathlib import Path
+
+import pyarrow as pa
+from msgspec.structs import replace
+
+from hydra_node.datasets import audio, items
+from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.items import Item
+from hydra_node.datasets.readers import ReadOptions, Report
+from hydra_node.datasets.readers.archives import reading
+from hydra_node.datasets.readers.formats import File, SourceContext
+from hydra_node.datasets.readers.frames import Frame, to_frame
+from hydra_node.datasets.readers.table import Table
+from hydra_node.protocol.campaigns.policy import MIN_REFERENCE, check_supplied
+from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES, Prompts
+from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.roles.participant import datasets
+from hydra_node.session.session import Session
+from hydra_node.system.terminal import pluralize
+
+_TEXT_KINDS = ("text", "words", "messages")
+_LEAST_ANSWER_BYTES = 1000  # if the examples are too few to show how long an answer can be
+
+
+def open_prompts(
+    session: Session,
+    source: str | Frame,
+    options: ReadOptions,
+    view: RowView,
+    reference: Sequence[Item],
+    *,
+    publishes: bool,
+) -> Prompts:
+    """Open the value of `--prompts`, and call `read_prompts`. `options` are those of the reference."""
+    if isinstance(source, str) and source.lower().endswith(".txt"):
+        source = _read_lines(source, options.encoding, session.note)
+    own = ReadOptions(image=options.image, personal_data=options.personal_data)
+    with datasets.scan(session, source, own, publishes=publishes) as table:
+        return read_prompts(table, view, reference)
+
+
+def read_prompts(table: Table, view: RowView, reference: Sequence[Item]) -> Prompts:
+    """Return the prompts in a table, whose columns are those that the sponsor supplies.
+
+    Args:
+        table: The prompts.
+        view: The columns of the reference. The result's `view` replaces it, and has room for the longest prompt.
+        reference: The answered examples.
+
+    Raises:
+        HydraError: The table has none or all of the reference's columns, or is too large.
+    """
+    sources = _find_supplied(table, view.columns)
+    check_supplied(view.columns, sources)
+    supplied = [replace(_unbounded(each), name=sources[each.name]) for each in view.columns if each.name in sources]
+    found = to_items(table, supplied)
+    # A file may be sorted by topic or class. In this order, everybody gets a fair sample and no hint.
+    posted = tuple(sorted(set(found), key=items.item_hash))
+    if len(posted) < len(found):
+        table.report(f"left out {pluralize(len(found) - len(posted), 'repeated prompt')}")
+    size = sum(len(prompt) + items.OVERHEAD_BYTES for prompt in posted)
+    if size > MAX_PROMPTS_BYTES:
+        raise InvalidDataError(
+            f"{table.name} has {len(posted):,} prompts",
+            expected=f"at most about {len(posted) * MAX_PROMPTS_BYTES // size:,} of this size",
+            remedy="divide them among several campaigns",
+        )
+    prompts = Prompts(view, tuple(sources), posted)
+    _refuse_blank(table.name, prompts)
+    fitted = RowView(tuple(_with_room(column, prompts, reference) for column in view.columns))
+    fitted.check()
+    asked = abbreviate([column.name for column in prompts.answer_columns])
+    table.report(f"{pluralize(len(posted), 'prompt')} with {abbreviate(prompts.names)}; contributors add {asked}")
+    return Prompts(fitted, prompts.names, posted)
+
+
+def _read_lines(name: str, encoding: str, report: Report) -> Frame:
+    """Read one prompt from each line. For training, a text file is read in passages instead."""
+    with reading(name):
+        file = File(Path(name).expanduser(), name, SourceContext(report, encoding, ""))
+        if file.path.stat().st_size > MAX_PROMPTS_BYTES:
+            raise ValueError(f"it exceeds {MAX_PROMPTS_BYTES:,} bytes")
+        lines = [line.strip() for line in file.path.read_text(file.encoding).splitlines()]
+    texts = pa.array([line for line in lines if line], pa.string())
+    return dataclasses.replace(to_frame(pa.table({"text": texts})), name=name)
+
+
+def _find_supplied(table: Table, columns: Sequence[Column]) -> dict[str, str]:
+    """Return the table's name for each column that it supplies. One that is left empty for the answers is none."""
+    filled = [name for name, profile in table.profiles.items() if set(+profile.counts) - {"placeholder"}]
+    by_spelling = {name.casefold(): name for name in filled}
+    sources = {each.name: by_spelling[each.name.casefold()] for each in columns if each.name.casefold() in by_spelling}
+    if sources or len(filled) != 1:
+        return sources
+    # A list of sentences or a folder of photos has no heading to go by.
+    kind = table.profiles[filled[0]].kind
+    kinds = (kind,) if kind in ("image", "audio") else ("text", "words")
+    for column in columns:
+        if column.kind in kinds and column.role in ("input", "prompt", "completion"):
+            return {column.name: filled[0]}
+    return {}
+
+
+def _refuse_blank(name: str, prompts: Prompts) -> None:
+    if any(not b"".join(filter(None, items.split(prompts.columns, each).values())).strip() for each in prompts.posted):
+        raise InvalidDataError(
+            f"{name} has a row without {abbreviate(prompts.names)}", remedy="fill it in or remove it"
+        )
+
+
+def _unbounded(column: Column) -> Column:
+    if column.kind == "audio":
+        return replace(column, shape=(audio.MAX_SAMPLES,))
+    return replace(column, shape=(items.MAX_ITEM_BYTES,)) if column.kind in _TEXT_KINDS else column
+
+
+def _with_room(column: Column, prompts: Prompts, reference: Sequence[Item]) -> Column:
+    """Raise a column's limit, which the reference has set, to what the longest prompt or its answer needs."""
+    if column.kind not in (*_TEXT_KINDS, "tags", "audio"):
+        return column
+    (limit,) = column.shape
+    if column in prompts.columns and column.kind == "audio":
+        needed = max(len(prompts.row(index)[column.name]) for index in range(len(prompts)))
+    elif column in prompts.columns:
+        needed = max(len(items.split(prompts.columns, each)[column.name] or b"") for each in prompts.posted)
+    else:
+        # A longer sentence takes longer to read, to translate or to tag.
+        longest_example = max(len(prompts.prompt_in(item)) for item in reference)
+        needed = math.ceil(limit * max(map(len, prompts.posted)) / longest_example)
+        if column.kind == "audio":
+            needed = min(math.ceil(needed / audio.SAMPLE_RATE), audio.MAX_SECONDS) * audio.SAMPLE_RATE
+        elif len(reference) < MIN_REFERENCE:
+            needed = max(needed, _LEAST_ANSWER_BYTES)
+    return replace(column, shape=(max(limit, needed),))

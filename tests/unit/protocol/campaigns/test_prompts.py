@@ -1,0 +1,131 @@
+"""Prompts go from the sponsor's file to a sheet, and come back unchanged with their answers."""
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+from PIL import Image
+
+from hydra_node import CampaignRequest, HydraError
+from hydra_node.datasets import audio
+from hydra_node.datasets.items import Cells
+from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.table import open_table
+from hydra_node.protocol.campaigns.answer_sheet import write_sheet
+from hydra_node.protocol.campaigns.prompts import Prompts
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.roles.contributor.prompts import check_answers
+from hydra_node.roles.sponsor.campaigns.prompts import read_prompts
+from tests.support.recordings import tone
+from tests.support.sheets import read_rows, write_rows
+
+EXAMPLE = [{"question": "Why?", "answer": "Because."}]
+SHEET = Path("sheet")
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    SHEET.mkdir()
+
+
+def post(examples: list[Cells], posted: list[Cells] | Path) -> Prompts:
+    with open_table(write_rows(Path("reference.csv"), examples), ReadOptions(), print) as table:
+        view = RowView(infer_columns(table))
+        reference = to_items(table, view.columns)
+    source = posted if isinstance(posted, Path) else write_rows(Path("prompts.csv"), posted)
+    with open_table(source, ReadOptions(), print, publishes=True) as table:
+        return read_prompts(table, view, reference)
+
+
+def submit(path: Path, prompts: Prompts) -> list[Cells]:
+    with open_table(path, ReadOptions(), print, publishes=True) as table:
+        return list(map(prompts.view.cells, check_answers(table, prompts)))
+
+
+def answer(prompts: Prompts, *, skipped: int = 0, **cells: str) -> list[Cells]:
+    sheet = write_sheet(SHEET, prompts, range(len(prompts)))
+    rows = read_rows(sheet)
+    write_rows(sheet, rows[:skipped] + [row | cells for row in rows[skipped:]])
+    return submit(SHEET, prompts)
+
+
+def test_questions_survive_a_spreadsheet_and_never_run_in_it() -> None:
+    questions = ["=1+1", "007", "ما اسمك؟", "Two\nlines?", "Much longer than any example? " * 20]
+    prompts = post(EXAMPLE, [{"Question": each, "answer": ""} for each in questions * 2])
+    rows = answer(prompts, answer="No idea.")
+    assert sorted(row["question"] for row in rows) == sorted(questions)
+    assert not any(row["question"].startswith("=") for row in read_rows(SHEET / "metadata.csv"))
+
+
+def test_rows_keep_their_numbers_and_gaps() -> None:
+    examples = [{"size": 1.5, "color": "red", "label": "a"}, {"size": 2.5, "color": "red", "label": "b"}]
+    prompts = post(examples, [{"size": 0.1234567890123456, "color": "tan"}, {"size": "", "color": "red"}])
+    assert {row["size"] for row in answer(prompts, label="b", size="0.12")} == {0.1234567890123456, None}
+
+
+def test_a_folder_of_photos_is_labeled() -> None:
+    Path("photos").mkdir()
+    for number, pixels in enumerate(np.random.default_rng(1).integers(256, size=(3, 30, 20, 3), dtype="u1")):
+        Image.fromarray(pixels).save(f"photos/{number}.jpg")
+    examples = [{"file_name": "photos/0.jpg", "label": "cat"}, {"file_name": "photos/1.jpg", "label": "dog"}]
+    prompts = post(examples, Path("photos"))
+    assert [row["label"] for row in answer(prompts, skipped=1, label="dog")] == ["dog", "dog"]
+    assert Image.open(SHEET / "0001.png").size == (20, 30)
+
+
+def test_a_long_sentence_is_read_after_one_short_example() -> None:
+    Path("example.wav").write_bytes(audio.encode(tone()))
+    (SHEET / "mine.wav").write_bytes(audio.encode(tone(seconds=8)))
+    sentences = [{"sentence": f"{word} is the first word of a much longer sentence"} for word in ("One", "Two")]
+    prompts = post([{"file_name": "example.wav", "text": "Hello"}], sentences)
+    (row,) = answer(prompts, skipped=1, audio="mine.wav")
+    assert np.array_equal(row["audio"], tone(seconds=8)) and row["text"].endswith("sentence")
+
+
+def test_clips_are_transcribed() -> None:
+    Path("example.wav").write_bytes(audio.encode(tone()))
+    Path("long.wav").write_bytes(audio.encode(tone(seconds=8)))
+    prompts = post([{"file_name": "example.wav", "text": "Hello"}], [{"file_name": "long.wav"}])
+    (row,) = answer(prompts, text="A beep")
+    assert np.array_equal(row["audio"], tone(seconds=8)) and row["text"] == "A beep"
+
+
+@pytest.mark.parametrize(
+    ("posted", "error"),
+    [
+        (EXAMPLE, "nothing is left to answer"),
+        ([{"q": "Who?", "hint": "Me"}], "do not match"),
+        ([{"question": "Who?", "hint": "a"}, {"question": " ", "hint": "b"}], "a row without question"),
+        ([{"question": "Is 4539 1488 0343 6467 the card of jane.roe@gmail.com?"}], "personal data"),
+    ],
+)
+def test_unfit_prompts_are_not_published(posted: list[Cells], error: str) -> None:
+    with pytest.raises(HydraError, match=error):
+        post(EXAMPLE, posted)
+
+
+@pytest.mark.parametrize(
+    ("cells", "error"),
+    [
+        ({}, "has no answers"),
+        ({"answer": "Me", "hydra_prompt": "other"}, "has no prompt 'other'"),
+        ({"answer": "Write to jane.roe@gmail.com"}, "personal data"),
+    ],
+)
+def test_an_unfit_sheet_is_not_submitted(cells: Cells, error: str) -> None:
+    with pytest.raises(HydraError, match=error):
+        answer(post(EXAMPLE, [{"question": "Who?"}, {"question": "When?"}]), skipped=1, **cells)
+
+
+def test_complete_rows_need_no_sheet_but_a_posted_prompt() -> None:
+    prompts, rows = post(EXAMPLE, [{"question": "Who?"}]), [{"question": "Who?", "answer": "Me"}]
+    assert submit(write_rows(Path("own.csv"), rows), prompts) == rows
+    with pytest.raises(HydraError, match=r"matches 1 row, such as own\.csv, line 3"):
+        submit(write_rows(Path("own.csv"), rows + EXAMPLE), prompts)
+
+
+def test_a_sponsor_without_examples_is_told_what_to_do() -> None:
+    with pytest.raises(HydraError, match="answer at least one prompt yourself"):
+        CampaignRequest(prompts="sentences.txt", reward=100)
