@@ -111,6 +111,7 @@ def choose_buckets(
     min_saving: float = MIN_BUCKET_SAVING,
     max_rows: int | None = None,
     row_limit: int = MAX_MICRO_BATCH,
+    fixed_tokens: int = 0,
 ) -> list[Bucket]:
     """Choose the buckets in which simulated local batches cost the least.
 
@@ -124,12 +125,13 @@ def choose_buckets(
         min_saving: The result of `worthwhile_saving`.
         max_rows: The most samples in a micro-batch. By default, its tokens are limited instead.
         row_limit: A further limit on that default.
+        fixed_tokens: What each sample costs besides its length, in tokens.
 
     Returns:
         The buckets in ascending order of length, of which the last holds the longest sample.
     """
     batches = _local_batches(lengths, share)
-    candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows)
+    candidates = _candidates(lengths, min(batches.shape[1], max_rows or row_limit), overhead, max_rows, fixed_tokens)
     longest = max(lengths)
 
     def with_best_addition(others: Sequence[Bucket]) -> tuple[list[Bucket], float]:
@@ -180,14 +182,17 @@ def _local_batches(lengths: Counter[int], share: float) -> Indices:
     return batches
 
 
-def _candidates(lengths: Counter[int], largest_batch: int, overhead: int, max_rows: int | None) -> list[Bucket]:
+def _candidates(
+    lengths: Counter[int], largest_batch: int, overhead: int, max_rows: int | None, fixed_tokens: int
+) -> list[Bucket]:
     longest = max(lengths)
     max_tokens = max(MAX_TOKENS, MAX_TOKENS_PER_OVERHEAD * overhead)
     candidates = []
     for length in sorted({min(longest, _round_up(max(MIN_LENGTH, each), step=4, digits=4)) for each in lengths}):
-        limit = min(max_rows or max(1, max_tokens // length), largest_batch, MAX_MICRO_BATCH)
+        tokens = length + fixed_tokens
+        limit = min(max_rows or max(1, max_tokens // tokens), largest_batch, MAX_MICRO_BATCH)
         for rows in sorted({min(limit, _round_up(each, step=1, digits=3)) for each in range(1, limit + 1)}):
-            candidates.append(Bucket(length=length, rows=rows, cost=rows * length + overhead))
+            candidates.append(Bucket(length=length, rows=rows, cost=rows * tokens + overhead))
     return candidates
 
 

@@ -44,7 +44,7 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
     start = find_network(model)
     if start or model in tuple(SmallModel):
         network = start.recipe.network if start else SmallModel(model)
-        options.reject_changed(f"--model {network}", "source_language", "target_language")
+        options.reject_changed(f"--model {network}", "source_language", "target_language", "max_seconds")
         drafted = builtin.draft(ipfs, network, data, options, note, start=start)
         if start:  # named like a pretrained model's folder, without its path
             drafted = replace(drafted, provenance={**drafted.provenance, "model": Path(model).resolve().name})
@@ -130,11 +130,12 @@ def _choose_buckets(drafted: Draft, options: TrainingOptions, share: float) -> l
         min_saving=buckets.worthwhile_saving(drafted.module, drafted.lengths, share * drafted.schedule["steps"]),
         max_rows=options.micro_batch,
         row_limit=row_limit,
+        fixed_tokens=drafted.fixed_tokens,
     )
     comparable_tokens = affordable_tokens(drafted)
     if all(bucket.rows * bucket.length > comparable_tokens for bucket in chosen):
         length = int(min(comparable_tokens, chosen[0].length - 1))
-        chosen.insert(0, Bucket(length=length, rows=1, cost=length + overhead))
+        chosen.insert(0, Bucket(length=length, rows=1, cost=length + drafted.fixed_tokens + overhead))
     return chosen
 
 

@@ -44,6 +44,7 @@ class Draft:
         provenance: The fields of the spec's `provenance`.
         recipe: How export rebuilds the model.
         lengths: The number of samples of each length; empty without sequences.
+        fixed_tokens: How many tokens take as long as the part of a sample that has a fixed shape, such as its sound.
         targets_per_sample: The mean number of labels or tokens over which a sample's loss is summed. Dividing by this
             constant gives all tokens the same weight, however a step is divided among trainers.
         files: Further files that export needs, such as a config and a tokenizer, by name.
@@ -60,6 +61,7 @@ class Draft:
     provenance: Mapping[str, Any]
     recipe: Recipe
     lengths: Counter[int] = field(default_factory=Counter)
+    fixed_tokens: int = 0
     targets_per_sample: float = 1.0
     files: Mapping[str, bytes] = field(default_factory=dict)
     max_lr: float = 0.0
@@ -102,8 +104,8 @@ def store_samples(
         if feed.is_sequence:
             columns[feed.name] = Column(feed.name, "tokens")
         else:
-            is_pixels = feed.dtype == "float32" and np.asarray(first[feed.name]).dtype == np.uint8
-            dtype = "uint8" if is_pixels else feed.dtype
+            is_bytes = feed.dtype == "float32" and np.asarray(first[feed.name]).dtype == np.uint8
+            dtype = "uint8" if is_bytes else feed.dtype
             columns[feed.name] = Column(feed.name, "array", shape=feed.shape or (1,), dtype=dtype)
     sequences = [feed.name for feed in feeds if feed.is_sequence]
     lengths = Counter[int]()

@@ -45,10 +45,8 @@ FROM_SCRATCH = Defaults(epochs=10, batch=64, lr=2e-3, max_validation=2000)
 
 def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
     """Return the defaults for a pretrained model with hidden size `width`."""
-    if task is Task.CAUSAL_LM:
-        return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
-    if task is Task.SEQ2SEQ:
-        return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
+    if task.generates:
+        return _generation_defaults(task, options, width)
     if options.lora and task is not Task.IMAGE_CLASSIFICATION:
         return _text_adapter_defaults(task, width)
     if options.head_only or options.lora:
@@ -57,6 +55,15 @@ def finetuning_defaults(task: Task, options: TrainingOptions, width: int) -> Def
         return Defaults(3, 32, 3e-5, 1000)
     # Narrow text encoders need much higher rates than BERT-base's 5e-5.
     return Defaults(3, 32, min(2e-4, 5e-5 * (768 / width) ** 2), 1000)
+
+
+def _generation_defaults(task: Task, options: TrainingOptions, width: int) -> Defaults:
+    if task is Task.CAUSAL_LM:
+        return Defaults(1, 16, min(1e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width), 100)
+    if task is Task.TRANSCRIPTION:
+        lr = min(2e-3, 0.8 / width) if options.lora else min(1e-4, 0.03 / width)
+        return Defaults(5, 16, lr, 200, max_lr=lr)
+    return Defaults(3, 16, min(1e-3, 0.8 / width) if options.lora else 1e-4, 200)
 
 
 def _text_adapter_defaults(task: Task, width: int) -> Defaults:

@@ -51,10 +51,12 @@ class TrainingOptions(Options):
     """Freeze everything but the model's head."""
     max_length: Annotated[int | None, Meta(ge=4)] = None
     """Maximum tokens per sample."""
+    max_seconds: Annotated[int | None, Meta(ge=1, le=30)] = None
+    """Seconds of sound that a speech model reads at a time. Default: a little more than the longest clips."""
     source_language: str | None = None
     """The language that a multilingual translator reads, in the model's own code, such as deu_Latn."""
     target_language: str | None = None
-    """The language that a multilingual translator writes."""
+    """The language that a multilingual translator or Whisper writes."""
     memory: Annotated[float, Meta(gt=0)] = DEFAULT_MEMORY
     """Memory of the smallest machine that should fit the job, in GB."""
     image_size: Annotated[int | None, Meta(ge=8, le=4096)] = None

@@ -63,7 +63,7 @@ class Traits(NamedTuple):
     @property
     def auto_class(self) -> str:
         """The name of the transformers class that loads a model for the task."""
-        irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM"}
+        irregular = {"CAUSAL_LM": "CausalLM", "SEQ_TO_SEQ_CAUSAL_LM": "Seq2SeqLM", "SPEECH_SEQ_2_SEQ": "SpeechSeq2Seq"}
         return "AutoModelFor" + irregular.get(self.head, self.head.title().replace("_", ""))
 
 
@@ -98,6 +98,10 @@ class Task(StrEnum):
             problem_type=_ONE_CLASS,
         ),
     )
+    TRANSCRIPTION = (
+        "transcription",
+        Traits("speech:Transcription", None, "SPEECH_SEQ_2_SEQ", "automatic-speech-recognition"),
+    )
 
     traits: Traits
 
@@ -118,6 +122,13 @@ class SmallModel(StrEnum):
 
     MLP = "mlp"
     CNN = "cnn"
+
+
+AUTO_MODEL = "auto"
+"""The `--model` of a job that leaves the choice to its data."""
+SPEECH_MODEL = "openai/whisper-tiny"
+MODEL_KEYWORDS = (AUTO_MODEL, *SmallModel)
+"""The values of `--model` that never mean a folder."""
 
 
 class FloatType(StrEnum):

@@ -15,6 +15,8 @@ _ENCODER = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2,
 def save_model(kind: str, folder: Path, **config: object) -> Path:
     """Save a `bert`, `llama` (bfloat16, with a chat template), `gpt2`, `t5`, `vit`, `resnet` or other tiny model."""
     torch.manual_seed(0)
+    if kind == "whisper":
+        return _save_whisper(folder)
     text = {"vocab_size": 257, "max_position_embeddings": 96, "bos_token_id": 256, "eos_token_id": 256}
     settings = {
         "bert": _ENCODER | text | {"initializer_range": 0.3},
@@ -35,6 +37,34 @@ def save_model(kind: str, folder: Path, **config: object) -> Path:
     model.to(torch.bfloat16 if kind == "llama" else torch.float32).save_pretrained(folder)
     _processor(kind).save_pretrained(folder)
     (folder / "README.md").write_text("---\nlicense: mit\n---\n")
+    return folder
+
+
+def _save_whisper(folder: Path) -> Path:
+    alphabet = sorted(pre_tokenizers.ByteLevel.alphabet())
+    names = "endoftext startoftranscript en zh de translate transcribe startofprev notimestamps"
+    ids = {name: token for token, name in enumerate(names.split(), len(alphabet))}
+    tokenizer = transformers.WhisperTokenizer(vocab={letter: index for index, letter in enumerate(alphabet)}, merges=[])
+    tokenizer.add_special_tokens({"additional_special_tokens": [f"<|{name}|>" for name in ids]})
+    tokenizer.add_tokens(["<|0.00|>", "<|0.02|>"])
+    tokens = {f"{role}_token_id": ids["endoftext"] for role in ("bos", "eos", "pad")}
+    tokens["decoder_start_token_id"] = ids["startoftranscript"]
+    sizes = {"layers": 1, "attention_heads": 2, "ffn_dim": 32}
+    halves = {f"{half}_{name}": size for half in ("encoder", "decoder") for name, size in sizes.items()}
+    config = transformers.WhisperConfig(vocab_size=len(tokenizer), d_model=32, init_std=0.1, **halves, **tokens)
+    model = transformers.WhisperForConditionalGeneration(config)
+    model.generation_config = transformers.GenerationConfig(
+        is_multilingual=True,
+        lang_to_id={f"<|{code}|>": ids[code] for code in ("en", "zh", "de")},
+        task_to_id={task: ids[task] for task in ("translate", "transcribe")},
+        no_timestamps_token_id=ids["notimestamps"],
+        suppress_tokens=[alphabet.index(":")],
+        begin_suppress_tokens=[alphabet.index("Ġ")],
+        return_timestamps=False,
+        **tokens,
+    )
+    for part in (model, tokenizer, transformers.WhisperFeatureExtractor()):
+        part.save_pretrained(folder)
     return folder
 
 

@@ -6,11 +6,12 @@ import { count, short } from "./format.js";
 const HEADINGS = { class: "Class", group: "Group", subgroup: "Subgroup" };
 /** @type {Intl.NumberFormatOptions} Ties are rounded as on the command line. */
 const ONE_DECIMAL = { minimumFractionDigits: 1, maximumFractionDigits: 1, roundingMode: "halfEven" };
+const PERCENTAGES = ["accuracy", "word error"];
 const MAX_LEVEL_HEADINGS = 3; // more classes get upright headings, which keep the columns narrow
 const MAX_SHADE_PERCENT = 45; // a stronger color would make a cell's number hard to read
 
 const points = (share) => (100 * share).toLocaleString(undefined, ONE_DECIMAL);
-const figure = (metric, value) => (metric === "accuracy" ? `${points(value)}%` : short(value));
+const figure = (metric, value) => (PERCENTAGES.includes(metric) ? `${points(value)}%` : short(value));
 const interval = (metric, { low, high }) =>
   low === null ? "no interval" : `${figure(metric, low)} to ${figure(metric, high)}`;
 
@@ -48,7 +49,7 @@ function tiles({ metric, overall, worst, baseline, verdicts }) {
 }
 
 function change(metric, { difference, verdict }) {
-  const size = metric === "accuracy" ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
+  const size = PERCENTAGES.includes(metric) ? `${points(Math.abs(difference))} points` : short(Math.abs(difference));
   const sign = difference < 0 ? "−" : "+";
   const judged = h("small", {}, `(${verdict})`);
   return h("span", { class: "change", "data-verdict": verdict }, `${sign}${size} `, judged);

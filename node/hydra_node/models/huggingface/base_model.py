@@ -131,9 +131,9 @@ def read_config(folder: Path) -> Any:
         transformers.MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING,
         transformers.MODEL_FOR_TEXT_TO_WAVEFORM_MAPPING,
     )
-    if any(type(config) in models for models in speech_models):
+    if config.model_type != "whisper" and any(type(config) in models for models in speech_models):
         raise UnsupportedModelError(
-            f"{config.model_type} is a model for speech or other audio, which Hydra does not support",
+            f"{config.model_type} is a model for speech or audio other than Whisper, which Hydra does not support",
             expected=f"a model for {SUPPORTED_TASKS}",
             remedy=ANOTHER_MODEL,
         )
@@ -256,7 +256,15 @@ def _common_ending(first: str, second: str) -> int:
 
 def _check_direction(config: Any, task: Task) -> None:
     remedy = "choose another --model; to classify, name the column with --label"
-    if config.is_encoder_decoder and task.traits.head != "SEQ_TO_SEQ_CAUSAL_LM":
+    if config.model_type == "whisper" and task is not Task.TRANSCRIPTION:
+        raise UnsupportedModelError(
+            "Whisper can only learn to transcribe", expected="recordings with transcripts", remedy=ANOTHER_MODEL
+        )
+    if config.model_type != "whisper" and task is Task.TRANSCRIPTION:
+        raise UnsupportedModelError(
+            f"{config.model_type} models cannot transcribe speech", remedy="omit --model, or name a Whisper model"
+        )
+    if config.is_encoder_decoder and task.traits.head not in ("SEQ_TO_SEQ_CAUSAL_LM", "SPEECH_SEQ_2_SEQ"):
         raise UnsupportedModelError(
             f"{config.model_type} is an encoder-decoder model",
             expected=f"a decoder-only or encoder-only model for the task {task}",

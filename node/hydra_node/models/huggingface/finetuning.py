@@ -77,6 +77,8 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
 
     # Turn as many rows as the job will read into samples.
     preprocessor = preprocessor_of(task)(model, folder, data.columns, options, note)
+    with pretrained.library_errors("adapt the model to the data"):
+        preprocessor.adapt(data)
     with pretrained.library_errors(f"load the tokenizer or image processor in {folder}"):
         feeds = preprocessor.prepare()
     held_out_rows = validation_size(options, defaults, len(data))
@@ -127,6 +129,7 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         provenance={**origin, "description": description, "dataset": str(data.cid)},
         recipe=recipe,
         lengths=lengths,
+        fixed_tokens=preprocessor.fixed_tokens,
         targets_per_sample=round(preprocessor.targets / split.size, 2) or 1.0,
         files=files,
         sample=preprocessor.describe(shown),
@@ -154,6 +157,8 @@ def _infer_task(columns: Sequence[Column], config: Any) -> Task:
     """Return the task that a dataset's columns suggest. Without a label, it depends on the model."""
     if any(column.kind == "image" for column in with_role(columns, "input")):
         return Task.IMAGE_CLASSIFICATION
+    if any(column.kind == "audio" for column in with_role(columns, "input")):
+        return Task.TRANSCRIPTION
     label_kinds = [column.kind for column in with_role(columns, "label")]
     for task in Task:
         if task.traits.label_kind in label_kinds:
@@ -175,7 +180,11 @@ def _check_options(options: TrainingOptions, task: Task, from_scratch: bool) -> 
     has_images = task is Task.IMAGE_CLASSIFICATION
     if (has_images and options.max_length) or (not has_images and options.image_size):
         raise InvalidRequestError("--image-size applies only to images, and --max-length only to texts")
-    if options.names_languages and task is not Task.SEQ2SEQ:
+    if task is Task.TRANSCRIPTION:
+        options.reject_changed("transcription, whose language is --target-language", "source_language")
+    elif options.max_seconds:
+        raise InvalidRequestError("--max-seconds applies only to speech", remedy="omit it")
+    elif options.names_languages and task is not Task.SEQ2SEQ:
         raise InvalidRequestError("--source-language and --target-language apply only to seq2seq", remedy="omit them")
     if options.head_only and task.generates:
         raise InvalidRequestError("a model that generates text has no separate head", remedy="omit --head-only")

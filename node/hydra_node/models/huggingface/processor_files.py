@@ -23,11 +23,11 @@ from hydra_node.system import filesystem
 _TEXT_SETTING = re.compile(
     r"\w+_token|\w+_special_tokens|added_tokens_decoder|tokenizer_class|image_processor_type|backend|errors"
     r"|(padding|truncation)_side|truncation_strategy|model_input_names|never_split|(src|tgt|source|target)_lang"
-    r"|prepend_scheme|data_format|stop_strings|transformers_version"
+    r"|prepend_scheme|data_format|stop_strings|transformers_version|feature_extractor_type|language|task"
 )
 # A number would be taken for a file descriptor, or select a way of decoding whose code comes from the hub.
 _NEVER_KEPT = re.compile(
-    r".*_files?|.*_spm|.*name_or_path|vocab|merges|init_inputs|auto_map|trust_remote_code"
+    r".*_files?|.*_spm|.*name_or_path|vocab|merges|init_inputs|auto_map|trust_remote_code|processor_class"
     r"|penalty_alpha|dola_layers|num_beam_groups|force_words_ids|constraints"
 )
 _log = logging.getLogger(__name__)
@@ -42,7 +42,8 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
             model.config.save_pretrained(folder)
             if model.can_generate():
                 model.generation_config.save_pretrained(folder)
-            processor.save_pretrained(folder, save_jinja_files=False)  # no subfolder
+            for part in _parts(processor):
+                part.save_pretrained(folder, save_jinja_files=False)  # no subfolder
         files = {path.name: path.read_bytes() for path in folder.iterdir()}
     for name, data in files.items():
         if name in SETTINGS:
@@ -51,6 +52,13 @@ def collect(model: Any, processor: Any) -> dict[str, bytes]:
         elif name.endswith(".json"):  # the program's CID must not depend on the sponsor's line endings
             files[name] = data.replace(b"\r\n", b"\n")
     return files
+
+
+def _parts(processor: Any) -> list[Any]:
+    """Saved as a whole, a processor of speech would nest its settings in a file that an export does not keep."""
+    if hasattr(processor, "feature_extractor"):
+        return [processor.feature_extractor, processor.tokenizer]
+    return [processor]
 
 
 def write(files: Mapping[str, bytes], folder: Path, *, is_own: bool) -> None:

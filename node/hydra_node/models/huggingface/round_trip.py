@@ -38,7 +38,9 @@ def check_round_trip(files: Mapping[str, bytes], preprocessor: Preprocessor, row
         transformers.AutoConfig.from_pretrained(folder, trust_remote_code=False)
         if "generation_config.json" in files:
             transformers.GenerationConfig.from_pretrained(folder)
-        if "tokenizer_config.json" in files:
+        if {"tokenizer_config.json", "preprocessor_config.json"} <= files.keys():
+            reloaded = transformers.AutoProcessor.from_pretrained(folder, trust_remote_code=False)
+        elif "tokenizer_config.json" in files:
             reloaded = load_tokenizer(folder)
         else:
             reloaded = transformers.AutoImageProcessor.from_pretrained(folder, trust_remote_code=False, backend="pil")

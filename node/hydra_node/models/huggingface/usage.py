@@ -22,6 +22,23 @@ from transformers import AutoImageProcessor, {auto_class}
 processor = AutoImageProcessor.from_pretrained(".", backend="pil")
 model = {auto_class}.from_pretrained({arguments})
 """
+_LOAD_SPEECH_MODEL = """\
+import av
+import numpy as np
+from transformers import AutomaticSpeechRecognitionPipeline, {auto_class}, AutoProcessor
+
+processor = AutoProcessor.from_pretrained(".")
+model = {auto_class}.from_pretrained({arguments})
+transcribe = AutomaticSpeechRecognitionPipeline(model, processor.feature_extractor, processor.tokenizer)
+"""
+_TRANSCRIBE = """
+def predict(path):  # audio beyond processor.feature_extractor.chunk_length seconds is read in pieces, less accurately
+    resampler = av.AudioResampler("flt", rate=16000)
+    with av.open(path) as file:
+        parts = [part for frame in (*file.decode(audio=0), None) for part in resampler.resample(frame)]
+    channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
+    return transcribe(channels.mean(axis=1))["text"].strip()
+"""
 _SCORE_TEXT = """
 def predict(*texts):  # one text for each input column
     scores = model(**tokenizer(*texts, truncation=True, return_tensors="pt")).logits[0]
@@ -99,7 +116,7 @@ def describe_usage(recipe: TransformersRecipe) -> str:
 
 def _introduction(recipe: TransformersRecipe) -> str:
     text = "Run this code in the model's folder, and call `predict`."
-    kinds = ("image",) if recipe.task is Task.IMAGE_CLASSIFICATION else ("text", "words", "messages")
+    kinds = ("image",) if recipe.task is Task.IMAGE_CLASSIFICATION else ("text", "words", "messages", "audio")
     inputs = [each for each in recipe.columns if each.role in ("input", "prompt") and each.kind in kinds]
     prompts = [each for each in inputs if each.role == "prompt"]
     if inputs:
@@ -118,7 +135,8 @@ def _loading_code(recipe: TransformersRecipe) -> str:
         arguments += f', subfolder="{UNROUNDED_FOLDER}"'
     elif recipe.dtype is not FloatType.FLOAT32:
         arguments += ', dtype="float32"'  # as the job computed
-    template = _LOAD_IMAGE_MODEL if recipe.task is Task.IMAGE_CLASSIFICATION else _LOAD_TEXT_MODEL
+    templates = {Task.IMAGE_CLASSIFICATION: _LOAD_IMAGE_MODEL, Task.TRANSCRIPTION: _LOAD_SPEECH_MODEL}
+    template = templates.get(recipe.task, _LOAD_TEXT_MODEL)
     return template.format(auto_class=recipe.task.traits.auto_class, arguments=arguments)
 
 
@@ -129,6 +147,8 @@ def _predicting_code(recipe: TransformersRecipe) -> str:
     if label_kind:
         scoring = _SCORE_IMAGE if recipe.task is Task.IMAGE_CLASSIFICATION else _SCORE_TEXT
         return scoring + _ANSWERS[label_kind]
+    if recipe.task is Task.TRANSCRIPTION:
+        return _TRANSCRIBE
     if recipe.task is Task.SEQ2SEQ:
         return _REWRITE
     if recipe.prompt_format is PromptFormat.CHAT:
@@ -145,6 +165,8 @@ def _adapter_usage(recipe: TransformersRecipe) -> str:
         imports, option = ", GenerationConfig", 'generation_config=GenerationConfig.from_pretrained(".")'
     else:
         imports, option = "", "ignore_mismatched_sizes=True"  # the adapter replaces the head
+    if recipe.task is Task.TRANSCRIPTION:
+        option += ", ignore_mismatched_sizes=True"  # transformers computes the positions of the shorter window
     auto_class = recipe.task.traits.auto_class
     return _ADAPTER.format(folder=ADAPTER_FOLDER, auto_class=auto_class, imports=imports, option=option)
 

@@ -25,6 +25,7 @@ from hydra_node.models.recipe import Task
 from hydra_node.roles.sponsor.jobs import export, trained_model
 from tests.support.ipfs.datasets import picture, write_files
 from tests.support.pipelines import predict
+from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 from tests.support.training.validation import measured
 
@@ -44,7 +45,7 @@ T5_TOKENS = {"decoder_start_token_id": 0, "eos_token_id": 3}
 @pytest.fixture
 def draft(ipfs, tmp_path):
     def draft(model, rows, **given):
-        if model in ("bert", "gpt2", "t5", "vit"):
+        if model in ("bert", "gpt2", "t5", "vit", "whisper"):
             model = save_model(model, tmp_path / model, **(T5_TOKENS if model == "t5" else {}))
         file, options = tmp_path / "rows.json", TrainingOptions(**given)
         file.write_text(json.dumps(rows))
@@ -73,6 +74,10 @@ def test_every_task_learns(ipfs, draft, tmp_path, task):
     if model == "vit":
         write_files(tmp_path, {"red.png": picture("red"), "blue.png": picture("blue")})
         rows["category"] = [{"image": f"{color}.png", "label": color} for color in ("red", "blue")]
+    if task is Task.TRANSCRIPTION:
+        model = "whisper"
+        write_files(tmp_path, {"low.wav": recording(tone(200)), "high.wav": recording(tone(900))})
+        rows[None] = [{"audio": f"{pitch}.wav", "text": pitch} for pitch in ("low", "high")]
     drafted = draft(model, rows[task.traits.label_kind] * 20, task=task, steps=20, batch=8, lr=0.01)
     program = open_program(ipfs, store_program(ipfs, drafted, TrainingOptions()))
     train, validation = open_samples(ipfs, program).split(program.spec)
@@ -96,7 +101,7 @@ def test_lora_is_the_default_unless_the_model_is_small_or_convolutional(draft, m
 
 @pytest.mark.parametrize(
     ("config", "kind"),
-    [({"model_type": "whisper"}, "speech"), ({"architecture": "resnet18", "pretrained_cfg": {}}, "timm")],
+    [({"model_type": "wav2vec2"}, "speech"), ({"architecture": "resnet18", "pretrained_cfg": {}}, "timm")],
 )
 def test_an_unsupported_model_is_refused_with_what_works(draft, tmp_path, config, kind):
     (tmp_path / "config.json").write_text(json.dumps(config))

@@ -125,3 +125,11 @@ def test_balancing_is_suggested_only_for_a_small_group(tmp_path, rows, is_fair):
     training, _ = create(write_files(tmp_path, {"a.csv": "x,label\n" + "1,a\n" * rows + "2,b\n" * 10}))
     [weakest] = groups.by_name("label", ["a"])
     assert wanted.has_fair_share(weakest, training) is is_fair
+
+
+def test_the_word_error_of_a_group_is_its_errors_over_its_words():
+    parts = groups.divide(range(4), [], [groups.by_name("speaker", "aabb")])
+    errors, words = np.array([1.0, 0, 2, 2]), np.array([1.0, 9, 4, 6])
+    slices = statistics.summarize(Metric.WORD_ERROR, parts, errors / words, 1 / words, words)
+    assert [each.score.value for each in slices] == pytest.approx([0.25, 0.1, 0.4])
+    assert [each.change.difference for each in slices] == pytest.approx([0.05, -0.1, 0.2])

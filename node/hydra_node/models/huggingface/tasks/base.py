@@ -11,6 +11,7 @@ from torch import Tensor
 
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
+from hydra_node.datasets.sharded import DatasetReader
 from hydra_node.models.options import InvalidRequestError, Note, TrainingOptions
 from hydra_node.models.recipe import PromptFormat
 from hydra_node.models.sample_text import mark, shorten
@@ -21,7 +22,7 @@ Batch = Mapping[str, Tensor]
 
 @dataclass
 class Preprocessor(ABC):
-    """Converts the sponsor's rows to the samples that a task trains on. `prepare` is called first.
+    """Converts the sponsor's rows to the samples that a task trains on. `adapt` and `prepare` are called first.
 
     Attributes:
         model: The transformers model, with its head for the task.
@@ -29,9 +30,10 @@ class Preprocessor(ABC):
         columns: The columns of the sponsor's rows.
         options: The sponsor's choices.
         note: Receives decisions that the sponsor should know of.
-        processor: The tokenizer or image processor, to be saved with the model.
+        processor: The tokenizer, or the processor of images or speech, to be saved with the model.
         output_scaling: As in `TransformersRecipe`.
         prompt_format: As in `TransformersRecipe`.
+        fixed_tokens: As in `Draft`.
         targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
     """
@@ -44,8 +46,12 @@ class Preprocessor(ABC):
     processor: Any = None
     output_scaling: tuple[float, float] | None = None
     prompt_format: PromptFormat = PromptFormat.PLAIN
+    fixed_tokens: int = 0
     targets: int = 0
     changes: Counter[str] = field(default_factory=Counter)
+
+    def adapt(self, data: DatasetReader) -> None:  # noqa: B027  most tasks need not look ahead
+        """Change the model to suit a job's data as a whole. Raises InvalidRequestError."""
 
     @abstractmethod
     def prepare(self) -> list[Feed]:

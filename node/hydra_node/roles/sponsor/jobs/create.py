@@ -14,7 +14,7 @@ from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import SmallModel
+from hydra_node.models.recipe import AUTO_MODEL, MODEL_KEYWORDS
 from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.listing import title_file
@@ -124,7 +124,7 @@ def job_key(request: JobRequest, currency: Currency, sources: list[str | Frame])
     The `sources` are its data after `names.resolve`, so that a changed review counts like an edited file.
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
-    inputs = ("data",) if str(request.model) in tuple(SmallModel) else ("model", "data")
+    inputs = ("data",) if str(request.model) in MODEL_KEYWORDS else ("model", "data")
     # The test set and early stopping are no part of the job, so changing them must not escrow a second reward.
     return request_key(request, currency, *inputs, data=sources, test=None, group_by=(), early_stopping=False)
 
@@ -169,7 +169,8 @@ def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: Tra
     published = "your module and its data"
     if inputs.sources:  # somebody else's job file can name any path on this machine
         shown = [name if isinstance(each, Frame) else f"the data {name!r}" for name, each in inputs.sources.items()]
-        published = f"{', '.join(shown)} and the model {str(request.model)!r}"
+        model = spec.provenance.model if request.model == AUTO_MODEL else str(request.model)
+        published = f"{', '.join(shown)} and the model {model!r}"
     session.confirm(f"Publish {published}, and escrow {amount} for {length}?")
 
 

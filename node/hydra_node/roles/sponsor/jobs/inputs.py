@@ -26,7 +26,7 @@ from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
-from hydra_node.models.recipe import SmallModel
+from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
 from hydra_node.roles.participant.datasets import key_ring
 from hydra_node.roles.sponsor.campaigns import names
@@ -116,7 +116,7 @@ def check_out(request: JobRequest, out: Path, remedy: str = "choose another --ou
     # Inputs enter the request's key by their contents. If the export changed them, a repeated run would pay again.
     # The test set is no part of the key, but it is read after the export.
     paths = [str(each) for each in (*names.as_list(request.data), request.test) if isinstance(each, str | PathLike)]
-    if isinstance(request.model, str | Path) and str(request.model) not in tuple(SmallModel):
+    if isinstance(request.model, str | Path) and str(request.model) not in MODEL_KEYWORDS:
         paths.append(str(request.model))
     for name in paths:
         if out.resolve().is_relative_to(Path(name).expanduser().resolve()):

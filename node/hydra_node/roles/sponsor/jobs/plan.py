@@ -116,24 +116,24 @@ def plan(
         dataset = training_data.gather(
             ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
         )
+        model_name = training_data.choose_model(ipfs, dataset, str(request.model))
         if inputs.holdout:
             sources = inputs.sources.values()
             evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)
         from hydra_node.models import compiler  # only now, so that a mistake in the data does not wait for torch
 
-        draft = compiler.draft_model(ipfs, str(request.model), dataset, options, note)
+        draft = compiler.draft_model(ipfs, model_name, dataset, options, note)
         if publishes:
-            training_data.warn_of_unread_columns(ipfs, dataset, options.balance_by, report)
+            training_data.warn_of_sensitive_columns(ipfs, dataset, options.balance_by, report)
     else:
         from hydra_node.models import compiler, custom
 
         assert request.loss is not None
-        data = cast("custom.Data", request.data)
         draft = custom.draft(
             ipfs,
             request.model,
             request.loss,
-            data,
+            cast("custom.Data", request.data),
             options,
             padding=request.padding,
             license_name=request.license_name,

@@ -11,6 +11,7 @@ from hydra_node.compute.spec import MAX_TITLE_LENGTH
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.models.options import TrainingOptions, check_overrides
+from hydra_node.models.recipe import AUTO_MODEL
 from hydra_node.roles.participant.account import Amount
 from hydra_node.system.options import COMMON, NO_FLAG, Flag, Options
 
@@ -49,8 +50,8 @@ class JobRequest(Options):
     job file.
     """
 
-    model: Annotated["str | Path | nn.Module", COMMON]
-    """Hub name, folder, job:N, or "mlp" or "cnn" from scratch.
+    model: Annotated["str | Path | nn.Module", COMMON] = AUTO_MODEL
+    """Hub name, folder, job:N, or "mlp" or "cnn" from scratch. Only speech has a default: Whisper.
 
     "job:3" continues from the best checkpoint of job 3, and "job:3@1200" from its checkpoint after 1,200 steps.
     It may also be your own `nn.Module`, which is not modified. A module trains in float32 and in its current mode, and
@@ -143,5 +144,5 @@ class JobRequest(Options):
         self.training.reject_changed(
             "your own module", "task", "lora", "head_only", "max_length", "image_size", "balance_by"
         )
-        self.training.reject_changed("your own module", "source_language", "target_language")
+        self.training.reject_changed("your own module", "source_language", "target_language", "max_seconds")
         self.columns.reject_changed("your own module")

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from hydra_node.datasets import combining, importing, sharded
+from hydra_node.datasets import audio, combining, importing, sharded
 from hydra_node.datasets.columns import Column, with_role
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.frames import Frame
@@ -12,6 +12,7 @@ from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.weights import find_network
+from hydra_node.models.recipe import AUTO_MODEL, SPEECH_MODEL
 
 
 def gather(
@@ -59,9 +60,23 @@ def gather(
     return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep, trained=trained)
 
 
-def warn_of_unread_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:
-    """Warn that a paid job publishes the columns by which it balances, even if the model does not read them."""
-    unused = with_role(sharded.open_dataset(ipfs, dataset).declared_columns, "unused")
+def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str) -> str:
+    """Return the `requested` model, or the default for the data. Raises InvalidOptionError if there is neither."""
+    if requested != AUTO_MODEL:
+        return requested
+    if any(column.kind == "audio" for column in sharded.open_dataset(ipfs, dataset).used_columns()):
+        return SPEECH_MODEL
+    raise InvalidOptionError(
+        "--model is required, except for speech", remedy="pass a hub name, a folder, or --model mlp for a table"
+    )
+
+
+def warn_of_sensitive_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:
+    """Warn that a paid job publishes any recordings, and the unread columns by which it balances."""
+    columns = sharded.open_dataset(ipfs, dataset).declared_columns
+    if any(column.kind == "audio" for column in columns):
+        report(Notice(f"warning: this job makes its recordings public: {audio.VOICE_WARNING}", Topic.COLUMN_PUBLISHED))
+    unused = with_role(columns, "unused")
     for name in (column.name for column in unused if column.name in balance_by):
         text = (
             f"warning: balancing by {name!r} makes every row's value in that column public, although the model does "

@@ -10,13 +10,14 @@ from harness.single_process import evaluate
 from hydra_node.compute.inputs import open_samples
 from hydra_node.models.recipe import Task
 from tests.support.ipfs.datasets import picture, write_files
+from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
 
 WORDS = ("good", "very", "film", "bad")
 COLORS = dict(zip(WORDS, ("red", "green", "blue", "white"), strict=True))
-MODELS = {Task.CAUSAL_LM: "llama", Task.SEQ2SEQ: "t5", Task.IMAGE_CLASSIFICATION: "vit"}
+MODELS = {Task.CAUSAL_LM: "llama", Task.SEQ2SEQ: "t5", Task.IMAGE_CLASSIFICATION: "vit", Task.TRANSCRIPTION: "whisper"}
 
 
 def rows_of(task, classes):
@@ -29,6 +30,7 @@ def rows_of(task, classes):
             Task.REGRESSION: {"text": text, "score": 100.5 * len(text)},
             Task.TOKEN_CLASSIFICATION: {"tokens": words, "tags": [f"B-{word}" for word in words]},
             Task.IMAGE_CLASSIFICATION: {"image": f"{name}.png", "label": name},
+            Task.TRANSCRIPTION: {"audio": f"{name}.wav", "text": text},
         }.get(task, {"prompt": text, "completion": name})
 
     return list(itertools.starmap(row, itertools.product(classes, repeat=3)))
@@ -36,6 +38,7 @@ def rows_of(task, classes):
 
 def first_draft(workshop, task, **options):
     write_files(workshop.root, {f"{name}.png": picture(color) for name, color in COLORS.items()})
+    write_files(workshop.root, {f"{name}.wav": recording(tone(300 * n)) for n, name in enumerate(WORDS, 1)})
     config = {"decoder_start_token_id": 0, "eos_token_id": 3} if task is Task.SEQ2SEQ else {}
     base = save_model(MODELS.get(task, "bert"), workshop.save(), **config)
     return workshop.draft(base, rows_of(task, WORDS[:3]), task=task, **options)

@@ -17,6 +17,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import saving
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import ModuleRecipe
+from hydra_node.models.word_error import WordErrors
 from hydra_node.roles.sponsor.jobs import trained_model
 from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics, wanted
 from hydra_node.roles.sponsor.jobs.evaluate.groups import Members
@@ -39,7 +40,15 @@ class _Run(NamedTuple):
     balanced_by: Sequence[str]
     training: sharded.DatasetReader | None
 
+    def weights(self) -> statistics.Scores | None:
+        if self.metric is not Metric.WORD_ERROR:
+            return None
+        return np.array([each.words if isinstance(each, WordErrors) else 0 for each in self.predictions], np.float64)
+
     def scores(self) -> statistics.Scores:
+        if self.metric is Metric.WORD_ERROR:
+            rates = [each.errors / each.words if isinstance(each, WordErrors) else None for each in self.predictions]
+            return np.array(rates, np.float64)
         if not self.rows.classes:
             return np.array(self.predictions, np.float64)
         pairs = zip(self.rows.classes, self.predictions, strict=True)
@@ -89,6 +98,8 @@ def _require_one_task(models: Sequence[TrainedModel], readings: Sequence[Holdout
     tasks = {}
     for model, rows in zip(models, readings, strict=True):
         labels = [f"{name!r} ({column.kind})" for name, column in rows.columns.items() if column.role == "label"]
+        if any(column.kind == "audio" for column in rows.trained):
+            labels = [f"the words of {name!r}" for name, column in rows.columns.items() if column.role == "completion"]
         # A loss per token means something else with another tokenizer.
         tasks[model.job_id] = labels[0] if labels else f"the tokens of {model.spec.provenance.model}"
     if len(set(tasks.values())) > 1:
@@ -114,7 +125,8 @@ def _run(ipfs: IpfsClient, model: TrainedModel, recipe: KnownRecipe, rows: Holdo
 
 
 def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | None) -> Outcome:
-    overall, *slices = statistics.summarize(run.metric, parts, run.scores(), baseline.scores() if baseline else None)
+    baseline_scores = baseline.scores() if baseline else None
+    overall, *slices = statistics.summarize(run.metric, parts, run.scores(), baseline_scores, run.weights())
     slices.sort(key=lambda each: (run.metric.sign * each.score.value, -each.rows, each.name))
     large = [each for each in slices if each.rows >= MIN_ROWS]
     warnings = list(run.warnings)

@@ -17,20 +17,21 @@ from hydra_node.models import builtin
 from hydra_node.models.exported.weights import read_network
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
+from hydra_node.models.word_error import WordErrors, count_errors
 from hydra_node.roles.sponsor.jobs.evaluate.results import Metric
 
 _BATCH_ROWS = 64
 _TYPES = {"int32": torch.int64, "float32": torch.float32}
 
 KnownRecipe = NetworkRecipe | TransformersRecipe
-Prediction = str | float | None
-"""A classifier's class, or else the row's value of the metric. None if training would have skipped such a row."""
+Prediction = str | float | WordErrors | None
+"""A classifier's class, a transcript's errors, or else the row's value of the metric. None if it cannot be scored."""
 
 
 def metric_of(recipe: KnownRecipe) -> Metric:
     """Return how a model is judged. A row with several classes or tags is accurate only if all of them are."""
     if isinstance(recipe, TransformersRecipe) and recipe.task.generates:
-        return Metric.LOSS
+        return Metric.WORD_ERROR if recipe.task is Task.TRANSCRIPTION else Metric.LOSS
     if isinstance(recipe, TransformersRecipe) and recipe.task is Task.REGRESSION:
         return Metric.ERROR
     if isinstance(recipe, NetworkRecipe) and recipe.output_scaling:
@@ -72,11 +73,26 @@ def _run_transformers(folder: Path, recipe: TransformersRecipe, rows: Iterator[R
         """The sponsor saw these notes when the job was planned."""
 
     model = base_model.load(folder, recipe.task, labels=(), seed=0, note=ignore).eval()
+    if recipe.task is Task.TRANSCRIPTION:
+        with library_errors("transcribe the test set"):
+            return list(_transcribe(model, folder, recipe, rows))
     options = TrainingOptions()  # the export holds the job's limits and languages
     preprocessor = finetuning.preprocessor_of(recipe.task)(model, folder, recipe.columns, options, ignore)
     with library_errors("run the model on the test set"):
         runner = _Runner(recipe, preprocessor, preprocessor.prepare())
         return [runner.predict(row) for row in rows]
+
+
+def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterator[Row]) -> Iterator[Prediction]:
+    """Score what the model writes by itself. Its loss, given the true earlier words, would hide that it rambles."""
+    from hydra_node.models.huggingface import whisper
+
+    [recording] = with_role(recipe.columns, "input")
+    [transcript] = with_role(recipe.columns, "completion")
+    transcribe = whisper.transcriber(model, folder)
+    for row in rows:
+        counts = count_errors(row[transcript.name], transcribe(row[recording.name]))
+        yield counts if counts.words else None
 
 
 @dataclass(frozen=True)
@@ -115,7 +131,7 @@ class _Runner:
             case Metric.ERROR:
                 scale, _ = self.preprocessor.output_scaling
                 return math.sqrt(loss) * float(scale)
-            case Metric.ACCURACY:
+            case _:
                 return float(sum(float(each["correct"]) for each in results) == targets)
 
     def _batches(self, row: Row) -> Iterator[dict[str, torch.Tensor]]:

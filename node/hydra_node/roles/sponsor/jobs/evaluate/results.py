@@ -9,16 +9,22 @@ MIN_ROWS = 10
 
 
 class Metric(StrEnum):
-    """What is averaged over the rows."""
+    """What is averaged over the rows. The word error is averaged over their words."""
 
     ACCURACY = "accuracy"
     ERROR = "absolute error"
     LOSS = "loss per token"
+    WORD_ERROR = "word error"
 
     @property
     def sign(self) -> int:
         """1 if more is better, and otherwise -1."""
         return 1 if self is Metric.ACCURACY else -1
+
+    @property
+    def is_percentage(self) -> bool:
+        """Whether people read it in percent."""
+        return self in (Metric.ACCURACY, Metric.WORD_ERROR)
 
 
 class SliceKind(StrEnum):
@@ -79,7 +85,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         job: The job's number, or None for a local run.
         baseline: The number of the job with which it was compared, if any.
         test: The name of the test set, without its folder.
-        metric: "accuracy", "absolute error" or "loss per token".
+        metric: "accuracy", "absolute error", "loss per token" or "word error".
         overall: The score on all rows.
         slices: The score of each class, group and subgroup, the weakest first. Each has a `name`, a `kind`, its number
             of `rows`, a `score` with `value`, `low` and `high`, and any `change` with `difference` and `verdict`.

@@ -28,22 +28,39 @@ Scores = NDArray[np.float64]
 """A metric's value for each row. An accuracy is 0 or 1."""
 
 
-def summarize(metric: Metric, parts: Sequence[Members], scores: Scores, baseline: Scores | None) -> list[Slice]:
-    """Return the score of each part, with its change if there are a baseline's scores for the same rows."""
-    slices = [Slice(part.name, part.kind, len(part.rows), _estimate(metric, scores[part.rows])) for part in parts]
+def summarize(
+    metric: Metric, parts: Sequence[Members], scores: Scores, baseline: Scores | None, weights: Scores | None = None
+) -> list[Slice]:
+    """Return the score of each part, with its change if there are a baseline's scores for the same rows.
+
+    With `weights`, such as each row's number of words, a score is a weighted mean.
+    """
+
+    def within(part: Members, values: Scores) -> Scores:
+        if weights is None:
+            return values[part.rows]
+        return _linearize(values[part.rows], weights[part.rows])
+
+    slices = [Slice(part.name, part.kind, len(part.rows), _estimate(metric, within(part, scores))) for part in parts]
     if baseline is None:
         return slices
-    differences = [scores[part.rows] - baseline[part.rows] for part in parts]
+    differences = [within(part, scores) - within(part, baseline) for part in parts]
     # Among forty slices of two equally good models, two would differ at the 5% level (Benjamini and Hochberg 1995).
     p_values = np.atleast_1d(stats.false_discovery_control([_p_value(metric, each) for each in differences])).tolist()
     compared = []
     for part, each, p_value in zip(parts, slices, p_values, strict=True):
-        before = _estimate(metric, baseline[part.rows])
+        before = _estimate(metric, within(part, baseline))
         difference = each.score.value - before.value
         compared.append(
             replace(each, change=Change(before, difference, p_value, _verdict(metric, difference, p_value)))
         )
     return compared
+
+
+def _linearize(scores: Scores, weights: Scores) -> Scores:
+    """Return values whose plain mean and standard error are those of the weighted mean, by the delta method."""
+    mean = float(np.average(scores, weights=weights))
+    return mean + (scores - mean) * weights / float(weights.mean())
 
 
 def _estimate(metric: Metric, scores: Scores) -> Estimate:

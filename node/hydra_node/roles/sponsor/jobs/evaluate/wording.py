@@ -139,7 +139,7 @@ def _align(row: Sequence[str], widths: Sequence[int]) -> str:
 
 
 def _number(metric: Metric, value: float) -> str:
-    return f"{value:.1%}" if metric is Metric.ACCURACY else terminal.format_number(value)
+    return f"{value:.1%}" if metric.is_percentage else terminal.format_number(value)
 
 
 def _interval(metric: Metric, score: Estimate) -> str:
@@ -153,6 +153,6 @@ def _with_rows(metric: Metric, part: Slice) -> str:
 
 
 def _difference(metric: Metric, change: Change) -> str:
-    if metric is Metric.ACCURACY:
+    if metric.is_percentage:
         return f"{100 * change.difference:+.1f} points"
     return terminal.format_number(change.difference, sign="+")

@@ -1,0 +1,100 @@
+"""A tiny Whisper learns to name tones, and plain transformers gets the same words from its export."""
+
+import re
+
+import pytest
+import torch
+import transformers
+
+from hydra_node.datasets import audio
+from hydra_node.errors import HydraError
+from hydra_node.models.huggingface.usage import describe_usage
+from hydra_node.models.word_error import WordErrors
+from hydra_node.roles.sponsor.jobs.evaluate.predictions import predict
+from tests.support.recordings import recording, tone
+from tests.support.training.pretrained import save_model
+
+# The base model may write neither a colon nor the lone space with which each of these begins.
+PITCHES = {"a: b": 200, "છ": 3000}
+
+
+def spoken(workshop, text, seconds=1.5):
+    hertz = PITCHES.get(text, 440)
+    name = f"{hertz}-{seconds}.wav"
+    (workshop.root / name).write_bytes(recording(tone(hertz, seconds)))
+    return {"file_name": name, "text": text}
+
+
+def run_card(recipe, base=""):
+    names = {}
+    for code in re.findall(r"```python\n(.*?)```", describe_usage(recipe), re.DOTALL):
+        exec(code.replace('"BASE MODEL"', repr(str(base))), names)
+    return names
+
+
+@pytest.fixture
+def base(workshop):
+    return save_model("whisper", workshop.save())
+
+
+def test_one_long_clip_does_not_lengthen_the_others_and_nothing_is_cut(workshop, base):
+    rows = [spoken(workshop, "yes")] * 60 + [spoken(workshop, *each) for each in [("no", 20), (" ",), ("<|en|>",)]]
+    drafted = workshop.draft(base, rows, target_language="en")
+
+    assert drafted.feeds[0].shape == (80, 200)
+    assert drafted.lengths.total() == 60
+    for reason in ("clip is longer than 2 seconds", "transcript is empty", "transcript spells out"):
+        assert f"1 row skipped because the {reason}" in "\n".join(workshop.notes)
+
+
+@pytest.mark.slow
+def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, base, monkeypatch, caplog):
+    rows = [spoken(workshop, text) for text in PITCHES]
+    drafted = workshop.draft(base, rows * 4, steps=80, batch=4, lr=0.01, validation_split=0, target_language="de")
+    out = workshop.finish(drafted, is_own=False)
+    assert "leaves out" not in caplog.text
+    clips = [tone(hertz, 1.5) for hertz in PITCHES.values()]
+    waveforms = list(map(audio.to_waveform, clips))
+
+    pipeline = transformers.pipeline("automatic-speech-recognition", str(out))
+    assert [each["text"].strip() for each in pipeline(waveforms)] == list(PITCHES)
+
+    processor = transformers.AutoProcessor.from_pretrained(out)
+    inputs = processor(waveforms, sampling_rate=16_000, return_tensors="pt")
+    tokens = pipeline.model.generate(**inputs, return_dict_in_generate=True).sequences
+    assert processor.decode(tokens[0]).startswith("<|startoftranscript|><|de|><|transcribe|><|notimestamps|> a: b<|end")
+
+    monkeypatch.chdir(out)
+    (workshop.root / "a.flac").write_bytes(recording(tone(200, 1.5, 48_000), "flac", "flac", rate=48_000, channels=2))
+    assert run_card(drafted.recipe)["predict"](workshop.root / "a.flac") == "a: b"
+
+    tested = [(clips[0], "A, c d."), (clips[1], "છ"), (clips[1], "..."), (tone(3000, 6), "છ છ છ")]
+    scores = predict(out, drafted.recipe, ({"audio": clip, "text": text} for clip, text in tested))
+    assert scores == [WordErrors(2, 3), WordErrors(0, 1), None, WordErrors(0, 3)]
+
+
+@pytest.mark.slow
+def test_the_adapter_fits_the_base_model_and_a_later_job_can_widen_the_window(workshop, base, monkeypatch):
+    drafted = workshop.draft(base, [spoken(workshop, text) for text in PITCHES], lora=2, target_language="zh")
+    program = workshop.compile(drafted)
+    out = workshop.export(program, workshop.disturb(program))
+    monkeypatch.chdir(out)
+    card = run_card(drafted.recipe, base)
+    torch.testing.assert_close(card["model"].merge_and_unload().state_dict(), card["transcribe"].model.state_dict())
+
+    widened = workshop.draft(out, [spoken(workshop, "yes", 4)]).module
+    positions = transformers.AutoModel.from_pretrained(base).encoder.embed_positions.weight
+    torch.testing.assert_close(widened.get_encoder().embed_positions.weight, positions[:250])
+    assert widened.generation_config.language == "zh"
+
+
+@pytest.mark.slow
+def test_a_model_or_language_that_does_not_fit_is_refused(workshop, base):
+    speech = [spoken(workshop, "yes")]
+    with pytest.raises(HydraError, match="omit --target-language"):
+        workshop.draft(base, speech, target_language="rw")
+    with pytest.raises(HydraError, match="recordings with transcripts"):
+        workshop.draft(base, [{"text": "yes"}])
+    for other in (save_model("gpt2", workshop.save()), "mlp"):
+        with pytest.raises(HydraError, match="Whisper"):
+            workshop.draft(other, speech)
