@@ -20,6 +20,7 @@ from hydra_node.models.draft import IGNORE_INDEX, classification_loss, token_los
 from hydra_node.models.huggingface import base_model
 from hydra_node.models.huggingface.tasks.generation import LanguageModeling
 from hydra_node.models.huggingface.tasks.labeling import TextClassification
+from hydra_node.models.huggingface.tasks.speech import encode_sound, transcript_loss
 from hydra_node.models.huggingface.tasks.text import PADDING, text_inputs
 from hydra_node.models.recipe import Task, TransformersRecipe
 
@@ -67,6 +68,7 @@ _HYBRID = _DECODER | {"mamba_n_heads": 8, "mamba_d_head": 8, "mamba_d_state": 4,
 _TRANSLATOR = _TOKENS | {"d_model": 32, "encoder_layers": 1, "decoder_layers": 1, "decoder_start_token_id": 2}
 _TRANSLATOR |= {"encoder_ffn_dim": 48, "decoder_ffn_dim": 48}
 _TRANSLATOR |= {"encoder_attention_heads": 4, "decoder_attention_heads": 4}
+_SOUND: Settings = {"num_mel_bins": SIDE, "max_source_positions": SIDE // 2}
 _T5 = _TOKENS | {"d_model": 32, "d_kv": 8, "d_ff": 48, "num_layers": 1, "num_heads": 4, "decoder_start_token_id": 2}
 _PATCHES = _LAYERS | {"image_size": SIDE, "patch_size": 8}
 _STAGES: Settings = {"hidden_sizes": [8, 16], "depths": [1, 1]}
@@ -159,9 +161,9 @@ MODELS |= _models(
         "marian": ("OPUS-MT", _TRANSLATOR),
         "mt5": ("mT5", _T5),
         "t5": ("T5, FLAN-T5", _T5),
-        "whisper": ("Whisper", _TRANSLATOR),
     },
 )
+MODELS["whisper"] = Model(Task.TRANSCRIPTION, _TRANSLATOR | _SOUND, "Whisper")
 MODELS |= _models(
     Task.IMAGE_CLASSIFICATION,
     {
@@ -208,12 +210,19 @@ def batch(task: Task) -> dict[str, Tensor]:
     tokens = torch.randint(3, VOCABULARY, (len(LENGTHS), max(LENGTHS)), generator=generator)
     is_token = torch.arange(max(LENGTHS)) < torch.tensor(LENGTHS)[:, None]
     labels = tokens.where(is_token, IGNORE_INDEX) if task.generates else classes
+    if task is Task.TRANSCRIPTION:
+        return {"input": 255 * torch.rand(len(LENGTHS), SIDE, SIDE, generator=generator), "label": labels}
     return {"input": tokens.where(is_token, PADDING), "label": labels}
 
 
 def _translation_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
     logits = model(**text_inputs(model, samples), labels=samples["label"], use_cache=False).logits
     return token_loss(logits, samples["label"])
+
+
+def _speech_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
+    prefix = [model.config.decoder_start_token_id]
+    return transcript_loss(model, encode_sound(model, samples["input"]), prefix, samples["label"])
 
 
 def _image_loss(model: Any, samples: tracing.Batch) -> dict[str, Tensor]:
@@ -224,6 +233,7 @@ LOSSES: dict[Task, tracing.Loss] = {
     Task.CAUSAL_LM: LanguageModeling.loss,
     Task.TEXT_CLASSIFICATION: TextClassification.loss,
     Task.SEQ2SEQ: _translation_loss,
+    Task.TRANSCRIPTION: _speech_loss,
     Task.IMAGE_CLASSIFICATION: _image_loss,
 }
 

@@ -97,7 +97,7 @@ class Transcription(Preprocessor):
             yield {"input": self._spectrogram(clip), "label": labels}
 
     def loss(self, model: Any, batch: Batch) -> dict[str, Tensor]:
-        return _transcript_loss(model, _encode_sound(model, batch["input"]), self._prefix, batch["label"])
+        return transcript_loss(model, encode_sound(model, batch["input"]), self._prefix, batch["label"])
 
     def _describe_input(self, values: Any) -> str:
         return f"(spectrogram {list(values.shape)})"
@@ -158,7 +158,7 @@ class Transcription(Preprocessor):
         if (inherited := getattr(model.generation_config, "language", None)) in tokens:
             return str(inherited)  # all that an earlier job has taught the model follows this token
         spectrograms = [torch.tensor(self._spectrogram(row[self._recording])[None]) for row in rows]
-        sound = torch.cat([_encode_sound(model, each.to(model.dtype)) for each in spectrograms])
+        sound = torch.cat([encode_sound(model, each.to(model.dtype)) for each in spectrograms])
         start = torch.full((len(rows), 1), model.generation_config.decoder_start_token_id)
         logits = model(encoder_outputs=(sound,), decoder_input_ids=start, use_cache=False).logits.sum(dim=(0, 1))
         heard = sorted(tokens, key=lambda code: -float(logits[tokens[code]]))[:_HEARD_LANGUAGES]
@@ -168,17 +168,17 @@ class Transcription(Preprocessor):
         labels = pad_sequence(transcripts, batch_first=True, padding_value=IGNORE_INDEX)
 
         def loss_under(code: str) -> float:
-            return float(_transcript_loss(model, sound, whisper.prefix_tokens(model, code), labels)["loss"].sum())
+            return float(transcript_loss(model, sound, whisper.prefix_tokens(model, code), labels)["loss"].sum())
 
         return min((code for code in tokens if code in (*heard, written)), key=loss_under)
 
 
-def _encode_sound(model: Any, spectrograms: Tensor) -> Any:
+def encode_sound(model: Any, spectrograms: Tensor) -> Any:
     """Return the encoder's output (B, positions, width) for stored spectrograms (B, mel bins, frames)."""
     return model.get_encoder()(spectrograms / _LEVELS_PER_UNIT + _SILENCE).last_hidden_state
 
 
-def _transcript_loss(model: Any, sound: Tensor, prefix: Sequence[int], labels: Tensor) -> dict[str, Tensor]:
+def transcript_loss(model: Any, sound: Tensor, prefix: Sequence[int], labels: Tensor) -> dict[str, Tensor]:
     """Return the `token_loss` of `labels` (B, length), which follow `prefix`, given the encoded `sound`."""
     earlier = labels[:, :-1].clamp(min=0)  # no target attends to the padding, so any token may stand for it
     tokens = torch.cat([torch.tensor([prefix]).expand(len(labels), -1), earlier], dim=1)
