@@ -66,6 +66,7 @@ nav:
       - how-to/sponsor-a-job.md
       - how-to/verify-a-job.md
       - how-to/evaluate.md
+      - how-to/prompts.md
       - how-to/review.md
       - how-to/run-a-validator.md
       - how-to/pytorch-loop.md

@@ -1,0 +1,95 @@
+"""Prompts, from the sponsor's file through contributors' sheets to the dataset."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pyarrow.parquet as pq
+import pytest
+
+from hydra_node import CampaignRequest, Client, Config, HydraError
+from hydra_node.daemon import background
+from hydra_node.gateway.data.prompts import assign, prompts_of
+from hydra_node.p2p.host import Host
+from hydra_node.roles.participant.documents import fetch_policy
+from hydra_node.web.cache import DocumentCache
+from tests.support.sheets import read_rows, write_rows
+from tests.support.validator.validators import PASSWORD, WINDOW, World, eventually, running_world
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+PEOPLE = ("sponsor", "ana", "ben", "stranger")
+VALIDATORS = ("validator-a", "validator-b")
+SIZES = set(range(10, 18))
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path, grace_seconds=WINDOW)
+    for name in PEOPLE:
+        background.stop(tmp_path / name / "data")
+
+
+def client_of(world: World, name: str, peer: Host) -> Client:
+    config = Config(
+        home=world.folder / name,
+        data_dir=world.folder / name / "data",
+        wallet=name,
+        rpc=world.chain.rpc_url,
+        deployment=world.folder / "deployment.json",
+        bootstrap=[str(peer.address)],
+    )
+    return Client(config, password=PASSWORD)
+
+
+async def offered_by_a_gateway(world: World, host: Host, contributor: str) -> set[int]:
+    client = world.client("stranger")
+    client.history.refresh()
+    policy = await fetch_policy(client, host, 1)
+    with closing(DocumentCache(host.ipfs)) as cache:
+
+        def ask() -> list[int]:
+            return assign(cache, host.store, client.history, 1, policy, contributor=contributor, count=8) or []
+
+        await eventually(lambda: bool(ask()), "the gateway's prompts", 90)
+        prompts = prompts_of(cache, host.store, policy)
+        assert prompts is not None
+        return {int(prompts.row(index)["size"]) for index in ask()}
+
+
+@pytest.mark.parametrize("sealed", [False, True], ids=["public", "sealed"])
+async def test_two_people_share_the_prompts_and_their_equal_labels_stay(world: World, *, sealed: bool) -> None:
+    world.fund(*PEOPLE, *VALIDATORS)
+    reference = write_rows(world.folder / "reference.csv", [{"size": 1, "label": "small"}, {"size": 9, "label": "big"}])
+    posted = write_rows(world.folder / "prompts.csv", [{"size": size} for size in SIZES])
+
+    async def fill_in(client: Client, folder: str, count: int) -> set[int]:
+        sheet = await asyncio.to_thread(client.campaign(1).prompts, world.folder / folder, count=count)
+        rows = read_rows(sheet)
+        write_rows(sheet, [row | {"label": "big"} for row in rows])
+        return {int(row["size"]) for row in rows}
+
+    async with Host.start(world.folder / "host") as host, world.time_warp(contributors=2):
+        for validator in [world.validator(name, str(host.address)) for name in VALIDATORS]:
+            await validator.wait_for("staked")
+        sponsor, ana, ben, stranger = (client_of(world, name, host) for name in PEOPLE)
+        invited = [ana.address, ben.address]
+        request = CampaignRequest(reference=reference, prompts=posted, reward=200, invite=invited, sealed=sealed)
+        campaign = await asyncio.to_thread(sponsor.create_campaign, request)
+        with pytest.raises(HydraError, match="invitation only"):
+            await fill_in(stranger, "refused", 4)
+        answered = await fill_in(ana, "first", 4)
+        assert await fill_in(ben, "at once", 4) == SIZES - answered
+        with pytest.raises(HydraError, match="may hold your answers"):
+            await fill_in(ana, "first", 4)
+
+        await asyncio.to_thread(ana.campaign(1).submit, world.folder / "first")
+        assert await fill_in(ana, "second", 8) == SIZES - answered
+        assert await offered_by_a_gateway(world, host, ana.address) == (SIZES if sealed else SIZES - answered)
+        await fill_in(ben, "all", 8)
+        await asyncio.to_thread(ben.campaign(1).submit, world.folder / "all")
+        await asyncio.to_thread(campaign.export, world.folder / "out")
+
+    exported = pq.read_table(world.folder / "out" / "train.parquet")["size"].to_pylist()
+    assert Counter(exported) == Counter([1, 9, *SIZES, *answered])
