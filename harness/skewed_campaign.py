@@ -81,6 +81,12 @@ class SkewedCampaign:
         lot = self.thin[4]
         return self._mislabel(lot[: len(lot) // 4], random) + lot[len(lot) // 4 :]
 
+    def swapped(self) -> Lot:
+        """Return a lot that fills the gap with every label swapped for another wanted one."""
+        cycle = self._thin_labels if len(self._thin_labels) > 1 else self._labels
+        lot = self.thin[5]
+        return self.corpus.relabel(lot, [cycle[cycle.index(self.corpus.view.label(item)) - 1] for item in lot])
+
     def lazy_cheats(self, random: np.random.Generator) -> dict[str, Lot]:
         """Return the lots of contributors who make no effort to be believed, by name."""
         first, second = _deal(_shuffled(self.thin[3] + self.common[1], random), 2, len(self.thin[3]))
@@ -99,12 +105,11 @@ class SkewedCampaign:
 
     def shrewd_cheats(self, guess: Callable[[Lot], Sequence[int]], random: np.random.Generator) -> dict[str, Lot]:
         """Return lots whose labels are wrong but consistent, by name. `guess` is a classifier of the reference."""
-        cycle = self._thin_labels if len(self._thin_labels) > 1 else self._labels
-        swapped = [cycle[cycle.index(self.corpus.view.label(item)) - 1] for item in self.thin[5]]
+        swapped = self.swapped()
         invented = lots.disguise(self.corpus, self.reference, len(swapped), random)
         return {
             "guessed labels": self.corpus.relabel(self.thin[4], guess(self.thin[4])),
-            "swapped labels": self.corpus.relabel(self.thin[5], swapped),
+            "swapped labels": swapped,
             "invented": self.corpus.relabel(invented, guess(invented)),
         }
 

@@ -79,7 +79,10 @@ class Topic(StrEnum):
     # A sponsor
     COLUMN_PUBLISHED = auto()
     INVITED_LATE = auto()
+    ITEMS_FLAGGED = auto()
     ITEMS_LEFT_OUT = auto()
+    ITEMS_WITHDRAWN = auto()
+    WITHDRAWALS_UNKNOWN = auto()
     KEEP_RUNNING = auto()
     MODEL_NOT_PINNED = auto()
     NOT_EVALUATED = auto()
@@ -90,7 +93,6 @@ class Topic(StrEnum):
     SHORT_DURATION = auto()
     SHORT_WINDOW = auto()
     STAKE_TOO_HIGH = auto()
-    SUBMISSIONS_ERASED = auto()
     TEST_SET = auto()
     UNSERVED = auto()  # too few validators or trainers for a job or campaign that is about to be opened
     UNUSUAL_SCALE = auto()
@@ -358,14 +360,6 @@ class Evaluated(Event, frozen=True):
     """A job's model was run on a test set. `outcome` has the fields of an `Outcome`, as JSON values."""
 
     outcome: dict[str, Any]
-
-
-class DatasetRenewed(Event, frozen=True, tag="renewed"):
-    """The dataset `cid` is a copy from which this many revoked submissions were `removed`."""
-
-    cid: str
-    items: int
-    removed: int
 
 
 # Contributors

@@ -6,8 +6,10 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+import numpy as np
+
 from hydra_node.chain.wallet.secrets import SecretStore
-from hydra_node.datasets import items, sealing
+from hydra_node.datasets import audio, items, sealing
 from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
@@ -30,6 +32,19 @@ _MARKS = ".?x"
 def write_rows(path: Path, rows: Sequence[Mapping[str, Any]]) -> Path:
     path.write_text("\n".join(map(json.dumps, rows)))
     return path
+
+
+def write_recordings(folder: Path) -> Path:
+    """Write 40 tones of one second, each with a transcript and a dialect."""
+    folder.mkdir()
+    rows = []
+    for number in range(40):
+        clip = 8000 * np.sin(np.arange(audio.SAMPLE_RATE) * (0.1 + number / 100))
+        (folder / f"{number}.wav").write_bytes(audio.encode(clip.astype(np.int16)))
+        dialect = ["coast", "hills"][number % 2]
+        rows.append({"file_name": f"{number}.wav", "transcription": f"Sentence number {number}.", "dialect": dialect})
+    write_rows(folder / "metadata.jsonl", rows)
+    return folder
 
 
 def deliver(

@@ -34,7 +34,6 @@ _COMMANDS = {
     "dataset create": "dataset.create",
     "dataset open": "dataset.open_",
     "dataset pull": "dataset.pull",
-    "dataset renew": "dataset.renew",
     "deploy": "network.deploy",
     "device invite": "gateway.invite",
     "device list": "gateway.list_",

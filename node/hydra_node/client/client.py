@@ -434,4 +434,4 @@ class Client:
     def _resolve(self, name: str) -> str:
         from hydra_node.roles.sponsor.campaigns import names
 
-        return str(names.resolve(self.session, name))
+        return str(names.look_up(self.session, name))

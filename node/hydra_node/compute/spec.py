@@ -8,10 +8,12 @@ from msgspec import Meta, ValidationError
 
 from hydra_node.allreduce.options import CLIP_SLACK, HOME_LINK_SPEED, CodecName
 from hydra_node.allreduce.tensor.codec import CODECS, VectorFormat
+from hydra_node.datasets.lineage import DataTerms
 from hydra_node.errors import HydraError
 from hydra_node.system.schema import Document, Printable
 
 MAX_SPEC_BYTES = 64 * 1024
+_MAX_PROVENANCE_BYTES = 56 * 1024
 MAX_TITLE_LENGTH = 100
 MAX_GLOBAL_BATCH = 1 << 20
 MAX_SEATS = 64
@@ -71,7 +73,8 @@ class Provenance(Document, frozen=True, kw_only=True):
     `description` says in a few words what is trained. `dataset` is the CID of the data before preprocessing, `model` a
     hub or folder name. `software` lists the
     sponsor's library versions. `title` is the sponsor's name for the job; see `job_title`. `balanced_by` names the
-    columns whose groups the spec's `repeats` balance.
+    columns whose groups the spec's `repeats` balance. `data_terms` are those of the data, followed by those of the data
+    on which earlier jobs trained the base model.
     """
 
     title: Annotated[Printable, Meta(max_length=MAX_TITLE_LENGTH)] = ""
@@ -80,8 +83,14 @@ class Provenance(Document, frozen=True, kw_only=True):
     revision: _Line = ""
     model_license: _Line = ""
     dataset: _Line = ""
+    data_terms: tuple[DataTerms, ...] = ()
     software: _Line = ""
     balanced_by: Annotated[tuple[_Line, ...], Meta(max_length=MAX_BALANCED_COLUMNS)] = ()
+
+    def _validate(self) -> None:
+        # Trainers and validators would refuse too large a spec only after its opening fee is paid.
+        if len(self.canonical_bytes()) > _MAX_PROVENANCE_BYTES:
+            raise ValueError("the licenses and consent statements of the data are too long; combine fewer campaigns")
 
 
 class EngineSpec(Document, frozen=True, kw_only=True):
@@ -174,7 +183,7 @@ class TrainingSpec(EngineSpec, frozen=True, kw_only=True):
         program: CID of the folder with the job's graphs and initial weights.
         first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
             one declines the job.
-        provenance: Origin of the weights and the data.
+        provenance: RowOrigin of the weights and the data.
         audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
             before it certifies it. At 0, not even single contributions are replayed.
     """

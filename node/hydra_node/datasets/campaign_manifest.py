@@ -4,7 +4,7 @@ A manifest is a dag-cbor node that lists accepted items and links to their paylo
 A given CID yields the same rows in the same order on every machine.
 """
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from typing import Annotated, Any, Protocol
 
 import msgspec
@@ -17,6 +17,7 @@ from hydra_node.datasets.errors import (
     KeyMissingError,
     MalformedManifestError,
 )
+from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin, RowSpan
 from hydra_node.datasets.sealing import Keys
 from hydra_node.ipfs.errors import MalformedNodeError
 from hydra_node.ipfs.ipld import dag
@@ -43,20 +44,28 @@ class ContentSource(Protocol):
 
 
 class ManifestEntry(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """A submission's accepted item indices, in ascending order, and their score buckets."""
+    """A submission's accepted item indices, in ascending order, and their score buckets.
+
+    `flagged` counts the items with a moderation flag that the sponsor has not reviewed.
+    """
 
     payload: Cid
     contributor: Annotated[str, Meta(pattern=r"\A0x[0-9a-fA-F]{40}\Z")]
     submission: Annotated[int, Meta(ge=0, le=2**63 - 1)]
     accepted: tuple[Annotated[int, Meta(ge=0, lt=items.MAX_ITEMS)], ...]
     scores: tuple[Annotated[int, Meta(ge=0, le=255)], ...]
+    flagged: Annotated[int, Meta(ge=0)] = 0
 
 
 class Reference(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The sponsor's own examples: a `payload` of `count` items, which is never sealed."""
+    """The sponsor's own examples: a `payload` of `count` items, which is never sealed.
+
+    It has a `lineage` if it was taken from a dataset, such as that of an earlier campaign.
+    """
 
     payload: Cid
     count: Annotated[int, Meta(ge=1, le=items.MAX_ITEMS)]
+    lineage: Lineage = Lineage()
 
 
 class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -64,13 +73,16 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
 
     `groups` holds, for each group, its number and how many items the reference had, were submitted and were accepted.
     The classes have the first numbers, and `wanted` names the groups that follow.
-    Every contributor accepted the `license` and the `consent` statement.
+    Every contributor accepted the `license` and the `consent` statement, on the deployment `network`.
+    `selection` is a digest of the campaign and of what its review left out, which withdrawals do not change.
     In the dataset, the rows of the `reference` follow the accepted items.
     """
 
     columns: tuple[Column, ...]
     license: str
     consent: str = ""
+    network: str = ""
+    selection: str = ""
     rule: str
     entries: tuple[ManifestEntry, ...]
     reference: Reference | None = None
@@ -81,10 +93,17 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
         """Return the number of accepted items."""
         return sum(len(entry.accepted) for entry in self.entries)
 
-    def without(self, submissions: Container[int]) -> "Manifest":
-        """Return a copy that omits the submissions with the given IDs."""
-        kept = tuple(entry for entry in self.entries if entry.submission not in submissions)
-        return msgspec.structs.replace(self, entries=kept)
+    def origin_of(self, entry: ManifestEntry) -> RowOrigin | None:
+        """Return the origin of an entry's rows, or None if no network collected them."""
+        return RowOrigin(self.network, entry.submission, entry.flagged) if self.network else None
+
+    @property
+    def lineage(self) -> Lineage:
+        """The terms and origins of the accepted items and of the reference."""
+        inherited = self.reference.lineage if self.reference else Lineage()
+        terms = dict.fromkeys([DataTerms(self.license, self.consent), *inherited.terms])
+        spans = [RowSpan(len(entry.accepted), self.origin_of(entry)) for entry in self.entries]
+        return Lineage(tuple(terms), (*spans, *inherited.spans))
 
     def to_node(self) -> dict[str, Any]:
         """Return the dag-cbor node. Raises MalformedManifestError if a reader would reject it."""
@@ -94,6 +113,8 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             "entries": [msgspec.structs.asdict(entry) for entry in self.entries],
             "reference": self.reference and msgspec.structs.asdict(self.reference),
         }
+        if self.reference:
+            node["reference"]["lineage"] = msgspec.to_builtins(self.reference.lineage)
         self.from_node(node)
         return node
 

@@ -14,6 +14,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.identity import row_key
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import Report, values
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -90,9 +91,10 @@ def combine(
 
     stored = _standardized(columns, rows()) if standardize and not trained else columns
     stored = [*stored, *(Column(name, "text", "unused") for name in gaps)]
-    licenses = dict.fromkeys(data.license_name for data in sources.values())
-    license_name = " AND ".join(f"({each})" if " OR " in each else each for each in licenses)
-    return sharded.write(ipfs, stored, rows(), license_name=license_name)
+    terms = chain.from_iterable(data.lineage.terms for data in sources.values())
+    origins = (compress(part.data.lineage.row_origins(), new) for part, new in zip(parts, selections, strict=True))
+    lineage = Lineage.of(terms, chain.from_iterable(origins))
+    return sharded.write(ipfs, stored, rows(), license_name=lineage.license_name, lineage=lineage)
 
 
 def _require_inputs(source: str, present: Sequence[Column], trained: Sequence[Column]) -> None:

@@ -1,7 +1,7 @@
 """Write a dataset to files that other tools read, with a card in the format of the Hugging Face Hub."""
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +13,11 @@ from hydra_node.datasets import audio, dates, features
 from hydra_node.datasets.campaign_manifest import MAX_GROUP_NAME
 from hydra_node.datasets.columns import Column, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.lineage import DataTerms
 from hydra_node.datasets.sharded import CampaignDataset, DatasetReader
 
 DATA_FILE = "train.parquet"
+_JOINERS = "\u200c\u200d"  # Persian and Indic scripts need them
 _BATCH_BYTES = 4 * 1024 * 1024
 _EXPORT_TYPES = {
     "text": pa.string(),
@@ -110,7 +112,13 @@ def describe(data: DatasetReader) -> str:
     """Return the README.md of a folder that holds `data` as `DATA_FILE`."""
     card = f"---\ntags: [hydra]\nconfigs: [{{config_name: default, data_files: {DATA_FILE}}}]\n---\n\n"
     card += f"# Hydra dataset\n\n- Rows: {len(data):,}\n"
-    card += f"- License: {markdown_cell(data.license_name) or 'unknown'}\n- CID: {data.cid}\n"
+    card += f"- License: {markdown_cell(data.license_name, None) or 'unknown'}\n- CID: {data.cid}\n"
+    card += describe_consent(data.lineage.terms)
+    if data.lineage.origins:
+        card += (
+            "\nContributors can withdraw their items at any time, which does not change this copy. Before a new use, "
+        )
+        card += "fetch the CID again with `hydra-node dataset pull`, which leaves withdrawn items out.\n"
     if not isinstance(data, CampaignDataset):
         return card
     manifest = data.manifest
@@ -133,6 +141,16 @@ def describe(data: DatasetReader) -> str:
     return card
 
 
+def describe_consent(terms: Sequence[DataTerms]) -> str:
+    """Return the section of a card that quotes each consent statement in full, or "" if there is none."""
+    section = ""
+    for each in terms:
+        if each.consent:
+            section += f"\nContributors gave data under the license {markdown_cell(each.license)}, and agreed:\n\n"
+            section += f"> {markdown_cell(' '.join(each.consent.split()), None)}\n"
+    return f"\n## Consent\n{section}" if section else ""
+
+
 def escape_markdown(line: str) -> str:
     """Escape a stranger's line of text, so that it can add no HTML, image or table cell to a card."""
     return "".join(f"\\{each}" if each in "\\|<>[]`" else each for each in line)
@@ -140,7 +158,7 @@ def escape_markdown(line: str) -> str:
 
 def markdown_cell(untrusted: str, limit: int | None = MAX_GROUP_NAME) -> str:
     """Return up to `limit` characters of a stranger's text as one escaped line."""
-    shown = (each if each.isprintable() else repr(each)[1:-1] for each in untrusted[:limit])
+    shown = (each if each.isprintable() or each in _JOINERS else repr(each)[1:-1] for each in untrusted[:limit])
     return escape_markdown("".join(shown))
 
 

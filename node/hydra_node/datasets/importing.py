@@ -11,6 +11,7 @@ from hydra_node.datasets import exporting, sharded
 from hydra_node.datasets.campaign_manifest import KeyLookup, locked_entries, no_keys
 from hydra_node.datasets.columns import Column, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, KeyMissingError
+from hydra_node.datasets.lineage import NO_LICENSE
 from hydra_node.datasets.readers import ReadOptions, Report
 from hydra_node.datasets.readers.formats import guess_suffix
 from hydra_node.datasets.readers.frames import Frame
@@ -65,6 +66,7 @@ def scan(
         file = folder / f"{cid}.parquet"
         exporting.export_parquet(data, file)
         with open_table(file, _keeping_roles(data.columns, options), report, publishes=publishes) as table:
+            table.lineage = data.lineage
             yield table
 
 
@@ -131,10 +133,11 @@ def create(
     Raises:
         InvalidDataError: The source is unreadable or ambiguous. The message names the file, row and column.
     """
-    original = dataset_cid(source)
-    if original and license_name == "none":
-        license_name = sharded.open_dataset(ipfs, original).license_name
     with scan(ipfs, source, options, report, publishes=True) as table:
+        keeps_terms = bool(table.lineage.terms) and license_name in (NO_LICENSE, table.lineage.license_name)
+        if table.lineage.origins and not keeps_terms:
+            given = abbreviate([table.lineage.license_name])
+            raise InvalidDataError(f"contributors gave this data under the license {given}", remedy="remove --license")
         columns = table.columns_like(like) if like else table.infer_columns(keep_unused=options.keep_unused)
         extra = [name for name in table.profiles if name not in columns]
         if refuse_further and (further := table.further_inputs(columns)):
@@ -144,5 +147,9 @@ def create(
             )
         if like and extra:
             report(f"left out columns that the other data does not train on: {abbreviate(extra)}")
+        lineage = None
+        if keeps_terms:
+            lineage = table.lineage_of(where for where, _ in table.rows(columns))
+            license_name = lineage.license_name
         rows = (row for _, row in table.rows(columns))
-        return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name)
+        return sharded.write(ipfs, tuple(columns.values()), rows, license_name=license_name, lineage=lineage)

@@ -36,6 +36,7 @@ from hydra_node.datasets.campaign_manifest import (
 )
 from hydra_node.datasets.columns import MAX_ROW_BYTES, Column, Row, check_columns, to_node
 from hydra_node.datasets.errors import InvalidDataError, MalformedManifestError
+from hydra_node.datasets.lineage import DataTerms, Lineage
 from hydra_node.ipfs.ipld import dag, unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -67,6 +68,7 @@ class _Manifest(msgspec.Struct, tag=_FORMAT, tag_field="format", forbid_unknown_
     columns: tuple[Column, ...]
     license: str
     partitions: tuple[_Partition, ...]
+    lineage: Lineage | None = None
 
 
 class DatasetReader(ABC):
@@ -75,14 +77,16 @@ class DatasetReader(ABC):
     Attributes:
         cid: CID of the manifest.
         declared_columns: Names, types and roles of the columns, according to the manifest.
-        license_name: License of the data.
+        lineage: Who gave the rows, and on what terms.
+        license_name: The licenses of those terms.
         nbytes: Download size, as declared by the manifest.
     """
 
-    def __init__(self, cid: Cid, columns: tuple[Column, ...], license_name: str, nbytes: int, parts: list[int]) -> None:
+    def __init__(self, cid: Cid, columns: tuple[Column, ...], lineage: Lineage, nbytes: int, parts: list[int]) -> None:
         self.cid = cid
         self.declared_columns = columns
-        self.license_name = license_name
+        self.lineage = lineage
+        self.license_name = lineage.license_name
         self.nbytes = nbytes
         self._starts = [0, *accumulate(parts)]  # the first row of each partition or submission, and the end
 
@@ -175,8 +179,17 @@ def open_dataset(ipfs: ContentSource, cid: Cid, *, get_keys: KeyLookup = no_keys
     return _ParquetDataset(ipfs, cid, manifest)
 
 
-def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, license_name: str) -> Cid:
+def write(
+    ipfs: IpfsClient,
+    columns: Sequence[Column],
+    rows: Iterable[Row],
+    *,
+    license_name: str,
+    lineage: Lineage | None = None,
+) -> Cid:
     """Stream rows into a pinned dataset and return its CID, which depends only on the input and the pyarrow version.
+
+    Rows that come from other datasets have a `lineage`, whose terms readers take in place of `license_name`.
 
     Raises:
         InvalidDataError: There are no rows, or a row is too large or does not fit the columns.
@@ -193,9 +206,10 @@ def write(ipfs: IpfsClient, columns: Sequence[Column], rows: Iterable[Row], *, l
         if not partitions:
             raise InvalidDataError("the dataset has no rows")
         links: list[dag.Node] = [msgspec.structs.asdict(partition) for partition in partitions]
-        return ipfs.put_node(
-            {"format": _FORMAT, "columns": to_node(columns), "license": license_name, "partitions": links}
-        )
+        node = {"format": _FORMAT, "columns": to_node(columns), "license": license_name, "partitions": links}
+        if lineage:
+            node["lineage"] = msgspec.to_builtins(lineage)
+        return ipfs.put_node(node)
 
 
 def _encode_shards(columns: Sequence[Column], rows: Iterable[Row]) -> Iterator[tuple[bytes, int]]:
@@ -233,7 +247,8 @@ class _ParquetDataset(DatasetReader):
         self._content = content
         self._partitions = manifest.partitions
         nbytes = sum(partition.nbytes for partition in self._partitions)
-        super().__init__(cid, manifest.columns, manifest.license, nbytes, [each.rows for each in self._partitions])
+        lineage = manifest.lineage or Lineage((DataTerms(manifest.license),))
+        super().__init__(cid, manifest.columns, lineage, nbytes, [each.rows for each in self._partitions])
         self._listing = lru_cache(_CACHED_PARTITIONS)(self._fetch_listing)
         cache: LRUCache[Any, ParquetShard] = LRUCache(CACHE_BYTES, getsizeof=lambda shard: shard.nbytes)
         self._shard = cached(cache, key=lambda *key: key, lock=threading.Lock())(self._fetch_shard)
@@ -279,7 +294,7 @@ class CampaignDataset(DatasetReader):
         if manifest.reference:
             counts.append(manifest.reference.count)
         most_bytes = sum(counts) * items.max_bytes(manifest.columns)
-        super().__init__(cid, manifest.columns, manifest.license, most_bytes, counts)
+        super().__init__(cid, manifest.columns, manifest.lineage, most_bytes, counts)
         self._offsets: dict[int, list[int]] = {}  # by part: where its items start in the spool, and the last one ends
         self._lock = threading.Lock()
         self._spool = tempfile.TemporaryFile()  # noqa: SIM115

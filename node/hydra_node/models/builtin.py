@@ -168,7 +168,7 @@ def draft(
         dataset=dataset,
         feeds=[Feed(name="input", dtype="float32", shape=shape), label_feed],
         schedule=schedule(options, defaults, len(data), split.held_out, count_trainable(module), repeats=split.repeats),
-        provenance={"description": description, "dataset": str(data.cid)},
+        provenance={"description": description, "dataset": str(data.cid), "data_terms": data.lineage.terms},
         recipe=recipe,
         preview=_preview(module, baseline, len(train.labels), validation),
     )

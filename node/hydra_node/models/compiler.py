@@ -17,6 +17,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import buckets, builtin, packaging, phones, sample_text
 from hydra_node.models.draft import Draft, naming_the_architecture
+from hydra_node.models.exported import data_terms
 from hydra_node.models.exported.weights import find_network
 from hydra_node.models.gradient_check import GradientCheck, affordable_tokens, check_gradient
 from hydra_node.models.memory_plan import Budget
@@ -47,7 +48,9 @@ def draft_model(ipfs: IpfsClient, model: str, dataset: Cid, options: TrainingOpt
         options.reject_changed(f"--model {network}", "source_language", "target_language", "max_seconds")
         drafted = builtin.draft(ipfs, network, data, options, note, start=start)
         if start:  # named like a pretrained model's folder, without its path
-            drafted = replace(drafted, provenance={**drafted.provenance, "model": Path(model).resolve().name})
+            folder = Path(model).expanduser().resolve()
+            base = {"model": folder.name, "data_terms": data_terms.inherit(folder, data.lineage.terms, note)}
+            drafted = replace(drafted, provenance={**drafted.provenance, **base})
         return replace(drafted, sample=sample_text.describe_row(data.columns, data.take([0])[0]))
     from hydra_node.models.huggingface import finetuning  # importing transformers takes seconds
 

@@ -16,6 +16,7 @@ from hydra_node.compute.exact.preservation import preserved
 from hydra_node.compute.exact.tracing import Loss
 from hydra_node.compute.fidelity.hooks import refuse_gradient_hooks
 from hydra_node.datasets.columns import Row
+from hydra_node.datasets.lineage import DataTerms
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.draft import Draft, count_trainable, store_samples
 from hydra_node.models.hyperparameters import FROM_SCRATCH, schedule, validation_size
@@ -78,7 +79,7 @@ def draft(
         dataset=dataset,
         feeds=feeds,
         schedule=schedule(options, FROM_SCRATCH, count, split.held_out, max(1, count_trainable(module))),
-        provenance={"description": type(module).__name__},
+        provenance={"description": type(module).__name__, "data_terms": [DataTerms(license_name)]},
         recipe=ModuleRecipe(tuple(module.state_dict())),
         lengths=lengths,
     )

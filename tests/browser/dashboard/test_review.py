@@ -10,11 +10,12 @@ from playwright.sync_api import Page, expect, sync_playwright
 from hydra_node.chain.wallet.keystore import Kdf, WalletStore
 from hydra_node.dashboard.reviews import ReviewDesk
 from hydra_node.dashboard.server import Dashboard
+from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.ledger import ItemPosition, ReviewStore, Screen
 from hydra_node.roles.sponsor.campaigns.review.screening import unscreened
 from tests.support.browser import AXE, FLAGS, SCREENSHOTS, Background, accessibility_issues, require_browser
 from tests.support.ipfs.datasets import picture, write_files
-from tests.support.reviews import deliver, write_rows
+from tests.support.reviews import deliver, write_recordings, write_rows
 from tests.unit.dashboard.test_pages import snapshot
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
@@ -39,14 +40,16 @@ def sources(folder: Path) -> list[Path]:
     replies = [HOSTILE, *["مرحبا، كيف أساعدك؟"] * 39]
     chats = [{"messages": [{"role": "user", "content": "Hi"}, {"role": "assistant", "content": r}]} for r in replies]
     rows = [{"age": 20.5 + n, "native-country": ["Peru", "Chile"][n % 2], "label": n % 2} for n in range(40)]
-    photos: dict[str, str | bytes] = {f"class{n % 2}/{n}.png": picture((6 * n, 140, 90), (32, 32)) for n in range(40)}
+    photos: dict[str, str | bytes] = {
+        f"class{n % 2}/{n}.png": picture((6 * n, 140, 90), [(32, 32), (20, 32), (32, 16)][n % 3]) for n in range(40)
+    }
     files = [write_rows(folder / f"{n}.jsonl", each) for n, each in enumerate([texts, chats, rows])]
-    return [*files, write_files(folder / "photos", photos)]
+    return [*files, write_files(folder / "photos", photos), write_recordings(folder / "clips")]
 
 
 @pytest.fixture(scope="module")
 def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
-    """A browser that has opened the link for sponsors. Campaigns 1 to 4 hold the `sources`."""
+    """A browser that has opened the link for sponsors. Campaigns 1 to 5 hold the `sources`."""
     chromium = require_browser()
     folder = tmp_path_factory.mktemp("review")
     sponsor = WalletStore(folder / "keystore", kdf=Kdf.LIGHT).new("sponsor", "a long password").address
@@ -54,6 +57,11 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Page]:
     deliveries = [deliver(each, *SUBMISSIONS, campaign=n, sponsor=sponsor) for n, each in enumerate(sources(folder), 1)]
     for delivery in deliveries:
         ledger.add_delivery(delivery)
+        ledger.add_comparisons(delivery, {})
+    wrong = SubmissionComparison(
+        25, dict.fromkeys(range(22), "similar items are labeled transfer"), Contradicted.REFERENCE
+    )
+    ledger.add_comparisons(deliveries[0], {1: SubmissionComparison(6, {}, None), 2: wrong})
     ledger.add_findings(1, Screen.MODERATION, dict.fromkeys(unscreened(deliveries[0], ledger, Screen.MODERATION), ()))
     ledger.add_findings(1, Screen.MODERATION, {ItemPosition(1, 1): ["hate speech"]})
     ledger.add_findings(1, Screen.PERSONAL_DATA, {ItemPosition(1, 5): ["e-mail address"]})
@@ -93,15 +101,15 @@ def test_decisions_outlast_the_page(page: Page) -> None:
     expect(page.get_by_text(REQUESTS[1][0])).to_be_hidden()
     flagged.get_by_text("Show the content").click()
     expect(page.get_by_text(REQUESTS[1][0])).to_be_visible()
-    flagged.get_by_role("button", name="Restore").click()
+    flagged.get_by_role("button", name="Keep").click()
     page.get_by_role("button", name="Invite next time").click()
     page.get_by_text("will be invited").wait_for()
 
     page.get_by_role("link", name="All submissions").click()
-    page.locator("tr", has_text="No. 2").get_by_role("button", name="Drop all").click()
+    page.locator("tr", has_text="contradicts the reference").get_by_role("button", name="Drop all").click()
     page.get_by_role("button", name="Undo drop").wait_for()
     visit(page, "1")
-    expect(page.locator("#review .value")).to_have_text(["6", "1", "28", "5"])
+    expect(page.locator("#review .value")).to_have_text(["6", "0", "1", "28", "5"])
     expect(page.locator("tr", has_text="No. 1")).to_contain_text("will be invited")
     check_looks(page, "submissions")
 
@@ -120,4 +128,16 @@ def test_rows_and_photos_come_in_pages(page: Page) -> None:
     check_looks(page, "rows")
     visit(page, "4?submission=1")
     expect(page.locator(".items img").first).to_have_js_property("naturalWidth", 32)
+    boxes = [image.bounding_box() for image in page.locator(".items img:visible").all()]
+    assert {round(box["width"] / box["height"], 1) for box in boxes} == {1, 0.6, 2}
     check_looks(page, "photos")
+
+
+def test_a_recording_plays_beside_its_transcript_and_group(page: Page) -> None:
+    visit(page, "5?submission=1")
+    first = page.locator(".items li").first
+    expect(first).to_contain_text("Sentence number 0.")
+    first.get_by_text("coast").click()
+    first.locator("audio").evaluate("player => player.play()")
+    expect(first.locator("audio")).to_have_js_property("currentTime", 1)
+    check_looks(page, "recordings")

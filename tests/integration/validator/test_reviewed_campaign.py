@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import requests
 
-from hydra_node import CampaignRequest, Client, Config, HydraError, run_dashboard
+from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, run_dashboard
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.dashboard.reviews import KEY_HEADER
@@ -65,8 +65,12 @@ def review_and_invite(config: Config, request: CampaignRequest) -> None:
         campaign.wait()
     review.restore(1)
     restore_on_the_dashboard(config, review.items(1, state="flagged")[0].index)
-    assert campaign.export(config.home / "bought.parquet") == REFERENCE_ITEMS + submission.kept + 1
-    assert any(f"{submission.flagged - 1} flagged as hate speech" in str(event) for event in told)
+    assert campaign.export(config.home / "bought.parquet") == REFERENCE_ITEMS + submission.kept + submission.flagged
+    assert any(f"kept {submission.flagged - 1} item" in str(event) for event in told)
+
+    with pytest.raises(HydraError, match=r"not confirmed: .* flags nobody has reviewed"):
+        cautious = Client(config, confirm=lambda _: False)
+        cautious.create_job(JobRequest(model="mlp", data=campaign.wait().unseal(), reward=1))
 
     review.invite(1)
     assert sponsor.create_campaign(request).number == 1

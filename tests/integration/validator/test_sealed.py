@@ -3,10 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -68,8 +64,6 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             submission = await submitter.contribute(prepare(policy, files["honest"]), wait=False)
             assert (await submitter.outcome(submission)).accepted >= 100
         # The contributor is offline, so the keys must come from the validators.
-        # Revoking after the reveal window cannot withhold data that was paid for.
-        assert await asyncio.to_thread(forget_submission, contributor, own.directory, secrets, submission) == 1
         cid = await sponsor.build_dataset(campaign, Config(home=world.folder / "home"))
 
         manifest = await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)
@@ -90,17 +84,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             with pytest.raises(KeyMissingError):
                 await exchange.obtain(campaign, entry.payload, 3, AsyncMock(return_value=b""))
 
+        assert await asyncio.to_thread(forget_submission, contributor, own.directory, secrets, submission) == 1
         skip_time(contributor, contributor.escrow.job(campaign).notice_seconds)
         key_stores = [SecretStore(world.folder / name / "data" / "keys") for name in ("validator-a", "validator-b")]
         await eventually(lambda: not any(store.pending() for store in key_stores), "the validators to destroy the keys")
-    assert await asyncio.to_thread(run_renew, world, node, str(cid)) == {"items": 0, "removed": 1}
-
-
-def run_renew(world: World, folder: Path, dataset_cid: str) -> dict[str, int]:
-    """Run `hydra-node dataset renew` and return the new dataset's summary."""
-    options = ["--rpc", world.chain.rpc_url, "--deployment", str(world.folder / "deployment.json"), "--json"]
-    command = [sys.executable, "-m", "hydra_node", "dataset", "renew", dataset_cid, "--data-dir", str(folder), *options]
-    environment = {**os.environ, "HYDRA_HOME": str(world.folder / "home")}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=True)
-    summary = json.loads(done.stdout)
-    return {name: summary[name] for name in ("items", "removed")}

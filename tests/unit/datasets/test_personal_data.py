@@ -7,8 +7,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from hydra_node.datasets.errors import InvalidDataError
-from hydra_node.datasets.personal_data import PersonalData, find
 from hydra_node.datasets.readers import ReadOptions
+from hydra_node.datasets.readers.personal_data import PersonalData, find
 from hydra_node.datasets.readers.table import open_table
 from tests.support.ipfs.datasets import create, write_files
 

@@ -45,14 +45,6 @@ def pull(
     client.dataset(dataset).export(out)
 
 
-def renew(dataset: DatasetArgument, client: Client) -> None:
-    """Create a copy of a campaign's dataset without the submissions that were revoked.
-
-    Example: hydra-node dataset renew bafyrei...
-    """
-    client.dataset(dataset).renew()
-
-
 def open_(dataset: DatasetArgument, client: Client) -> None:
     """Publish a decrypted copy of a sealed dataset. Training jobs require this. It cannot be undone.
 

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from hydra_node.cli.console import sound
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
@@ -24,35 +25,39 @@ def review(
         int | None, typer.Option(help="The one to show or change, by its number in the list.")
     ] = None,
     item: Annotated[list[int] | None, typer.Option(help="Drop or restore only this item. Repeatable.")] = None,
-    drop: Annotated[bool | None, typer.Option("--drop/--restore", help="Leave it out, or put it back.")] = None,
+    drop: Annotated[bool | None, typer.Option("--drop/--restore", help="Leave it out, or keep it.")] = None,
     invite: Annotated[
         bool | None, typer.Option("--invite/--uninvite", help="Invite its contributor to your next campaign.")
     ] = None,
     state: Annotated[ItemState | None, typer.Option(help="Show only these items, and hide no content.")] = None,
     page: Annotated[int, typer.Option(min=1, help=f"Which page of {PAGE_ITEMS} items to show.")] = 1,
+    play: Annotated[bool, typer.Option("--play", help="Play the recordings of the items shown.")] = False,
     *,
     client: Client,
     output: Output,
 ) -> None:
     """Review the data of a finished campaign. This changes its dataset, and nobody's pay.
 
-    Flagged items stay out of the dataset until you restore them with --item.
-    The dashboard offers the same, and shows photos.
+    Flagged items stay in the dataset unless you drop them. Items with personal data are withheld unless you restore
+    them. The dashboard offers the same, and shows photos.
 
     Example: hydra-node campaign review 1 --submission 2 --item 17 --restore
     """
     decides = drop is not None or invite is not None
-    filters = state is not None or page > 1
+    filters = state is not None or page > 1 or play
     if submission is None and (decides or filters):
         raise InvalidOptionError("no submission was named", remedy="pass --submission")
     if item and drop is None:
         raise InvalidOptionError("--item needs --drop or --restore")
     if decides and filters:
-        raise InvalidOptionError("--state and --page only choose what is shown", remedy="name items with --item")
+        raise InvalidOptionError(
+            "--state, --page and --play only choose what is shown", remedy="name items with --item"
+        )
 
     opened = client.campaign(number).review()
     if submission is None:
         _show_submissions(output, opened.submissions())
+        _warn_of_contradictions(output, number, opened.submissions())
         output.note("to see the items, add --submission N, or run: hydra-node dashboard")
     elif decides:
         if drop is not None:
@@ -68,6 +73,24 @@ def review(
         output.table("items", ("item", "state", "flags", "content"), rows, "no such items")
         if len(items) > PAGE_ITEMS:
             output.note(f"for more, pass --page {page + 1}")
+        if play:
+            _play(output, [each for each in items[:PAGE_ITEMS] if state or not display.is_sensitive(each)])
+
+
+def _warn_of_contradictions(output: Output, campaign: int, submissions: list[ReviewedSubmission]) -> None:
+    for each in submissions:
+        if each.contradicts and not each.is_dropped:
+            command = f"hydra-node campaign review {campaign} --submission {each.number} --drop"
+            output.note(f"submission {each.number} contradicts {each.contradicts}; to leave it out, run: {command}")
+
+
+def _play(output: Output, items: list[ReviewedItem]) -> None:
+    recordings = [(item.index, cell.wav) for item in items for cell in display.cells(item.row or {}) if cell.wav]
+    if not recordings:
+        raise InvalidOptionError("the items shown have no recording", remedy="remove --play")
+    for index, wav in recordings:
+        output.note(f"playing item {index}")
+        sound.play(wav, remedy="listen on the dashboard instead: hydra-node dashboard")
 
 
 def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> None:
@@ -80,6 +103,7 @@ def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> 
             submission.contributor,
             submission.kept,
             submission.flagged,
+            submission.withheld,
             submission.dropped,
             submission.rejected,
             _notes(submission),
@@ -91,6 +115,8 @@ def _show_submissions(output: Output, submissions: list[ReviewedSubmission]) -> 
 
 def _notes(submission: ReviewedSubmission) -> str:
     applies = {
+        f"contradicts {submission.contradicts}": submission.contradicts is not None,
+        submission.comparison: submission.comparison != "",
         "invited": submission.was_invited,
         "will be invited": submission.invite_next,
         f"{submission.unchecked:,} unchecked": submission.unchecked > 0,
@@ -103,5 +129,5 @@ def _row(item: ReviewedItem, *, hides: bool) -> tuple[int, str, list[str], str]:
     content = "\n".join(f"{cell.name}: {cell.text}" for cell in display.cells(item.row or {}))
     if content and hides and display.is_sensitive(item):
         content = f"(hidden; pass --state {item.state})"
-    flags = [display.visible(flag) for flag in (*item.flags, item.reason) if flag]
+    flags = [display.visible(flag) for flag in (*item.flags, item.reason, item.contradiction) if flag]
     return item.index, item.state, flags, content

@@ -5,7 +5,7 @@ import { account, count } from "./format.js";
 
 const KEY_NAME = "review-key";
 const LONG_TEXT_CHARACTERS = 300;
-const STATES = { kept: "In the dataset", flagged: "Flagged", dropped: "Dropped", rejected: "Rejected" };
+const STATES = { kept: "Kept", flagged: "Flagged", withheld: "Withheld", dropped: "Dropped", rejected: "Rejected" };
 
 /** Move the key of the link for sponsors from the address bar into this origin's storage. */
 export function takeKey() {
@@ -21,7 +21,8 @@ const tag = (text, kind = "") => h("span", { class: `tag ${kind}` }, text);
 const contributor = ({ contributor: address }) => account(`${address.slice(0, 6)}…${address.slice(-4)}`, address);
 
 /** Show a part of a stranger's item. A text node is never clipped, and the sponsor must see all that it keeps. */
-function cell({ name, text, png }) {
+function cell({ name, text, png, wav }) {
+  if (wav) return h("audio", { src: `data:audio/wav;base64,${wav}`, controls: true, "aria-label": `${name} ${text}` });
   if (png) return h("img", { src: `data:image/png;base64,${png}`, alt: name });
   const content = h("div", { class: "content", dir: "auto" }, document.createTextNode(text));
   return [h("span", { class: "quiet" }, name), content];
@@ -99,9 +100,11 @@ export class ReviewPage {
     return h("button", { id, type: "button", class: "plain", click: () => this.#queue(change) }, text);
   }
 
-  #warning({ unmoderated }) {
-    if (unmoderated === 0) return null;
+  #warning({ unmoderated, is_compared: isCompared }) {
+    if (unmoderated === 0 && isCompared) return null;
     const command = h("code", {}, `hydra-node campaign review ${this.#campaign}`);
+    if (unmoderated === 0)
+      return h("p", { class: "panel" }, "To see which submissions contradict others, run ", command);
     const text = `${count(unmoderated)} items have not been checked for hate speech. To see why, run `;
     return h("p", { class: "panel bad" }, text, command);
   }
@@ -122,7 +125,8 @@ export class ReviewPage {
         "dl",
         { class: "numbers" },
         tile(STATES.kept, total("kept"), "besides your reference"),
-        tile(STATES.flagged, total("flagged"), "left out unless you restore them"),
+        tile(STATES.flagged, total("flagged"), "kept unless you drop them"),
+        tile(STATES.withheld, total("withheld"), "for personal data"),
         tile(STATES.dropped, total("dropped"), "by you"),
         tile(STATES.rejected, total("rejected"), "by the validators, and unpaid"),
       ),
@@ -132,6 +136,7 @@ export class ReviewPage {
         table("Submissions", columns, submissions.slice(this.#start, this.#start + pageSize)),
       ),
       this.#pager(submissions.length, pageSize),
+      nothing("Labels and answers are compared only where others gave similar items. Some always differ."),
       nothing("Unchecked items were accepted although validators could not judge their class or language."),
       nothing(`Look at the data yourself: ${limits}.`),
     ];
@@ -141,9 +146,11 @@ export class ReviewPage {
     return h(
       "div",
       { class: "row" },
+      submission.contradicts && tag(`contradicts ${submission.contradicts}`, "bad"),
       submission.was_invited && tag("invited", "good"),
       submission.invite_next && tag("will be invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
+      submission.comparison !== "" && h("span", { class: "quiet" }, submission.comparison),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );
   }
@@ -194,7 +201,8 @@ export class ReviewPage {
 
   #item(submission, item) {
     const isKept = item.state === "kept";
-    const [text, action] = isKept ? ["Drop", "drop"] : ["Restore", "restore"];
+    const isFlagged = item.state === "flagged";
+    const [text, action] = isKept || isFlagged ? ["Drop", "drop"] : ["Restore", "restore"];
     const canChange = item.state !== "rejected" && !submission.is_dropped;
     const labels = h(
       "div",
@@ -204,11 +212,18 @@ export class ReviewPage {
       item.reason !== "" && tag(item.reason),
     );
     const change = { action, submission: submission.number, items: [item.index] };
+    const buttons = h(
+      "div",
+      { class: "row decision" },
+      isFlagged && this.#button(`keep-${item.index}`, "Keep", { ...change, action: "restore" }),
+      this.#button(`item-${item.index}`, text, change),
+    );
     return h(
       "li",
       { class: "panel", "data-state": item.state },
-      h("div", { class: "row spread" }, labels, canChange && this.#button(`item-${item.index}`, text, change)),
+      h("div", { class: "row spread" }, labels, canChange && buttons),
       contents(item),
+      item.contradiction !== "" && nothing(item.contradiction),
     );
   }
 

@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from hydra_node.datasets import headings
+from hydra_node.datasets.readers import headings
 from hydra_node.datasets.readers.profile import ColumnProfile
 
 

@@ -5,9 +5,8 @@ from typing import Any
 
 import msgspec
 
-from hydra_node.datasets import headings
 from hydra_node.datasets.columns import ChatMessage, ToolCall
-from hydra_node.datasets.readers import row_flags
+from hydra_node.datasets.readers import headings, row_flags
 from hydra_node.datasets.readers.row_flags import FlagScope
 
 _REASONING_FIELDS = ("reasoning_content", "thinking", "reasoning")

@@ -1,9 +1,8 @@
 """Refuse an assignment of roles that would lose something, with the options that settle the question either way."""
 
-from hydra_node.datasets import headings
 from hydra_node.datasets.columns import abbreviate
 from hydra_node.datasets.errors import InvalidDataError, spell_option
-from hydra_node.datasets.readers import ReadOptions, bookkeeping, row_flags
+from hydra_node.datasets.readers import ReadOptions, bookkeeping, headings, row_flags
 from hydra_node.datasets.readers.column_roles import Profiles, Roles
 from hydra_node.datasets.readers.profile import ColumnProfile
 from hydra_node.datasets.readers.row_flags import FlagScope

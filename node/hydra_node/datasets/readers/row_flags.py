@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator, Mapping
 from enum import Enum, auto
 from typing import Any
 
-from hydra_node.datasets import headings
+from hydra_node.datasets.readers import headings
 
 
 class FlagScope(Enum):

@@ -8,9 +8,8 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Any
 
-from hydra_node.datasets import personal_data
-from hydra_node.datasets.personal_data import PersonalData, PersonalDataMatch
-from hydra_node.datasets.readers import values
+from hydra_node.datasets.readers import personal_data, values
+from hydra_node.datasets.readers.personal_data import PersonalData, PersonalDataMatch
 
 _SHOWN_ROWS = 5
 _SHOWN_COLUMNS = 10

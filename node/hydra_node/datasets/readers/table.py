@@ -4,7 +4,7 @@ import math
 import re
 import time
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from functools import cache, cached_property, partial
 from itertools import chain
@@ -14,9 +14,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from hydra_node.datasets import audio, dates, personal_data
+from hydra_node.datasets import audio, dates
 from hydra_node.datasets.columns import MAX_COLUMNS, Column, DateOrder, Kind, Role, Row, abbreviate, with_role
 from hydra_node.datasets.errors import InvalidDataError, no_effect, spell_option
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.datasets.readers import (
     ReadOptions,
     Report,
@@ -25,6 +26,7 @@ from hydra_node.datasets.readers import (
     doubts,
     geotags,
     labels,
+    personal_data,
     tool_layouts,
     values,
 )
@@ -84,6 +86,7 @@ class Table:
         self.name = source.name
         self.options = options
         self.report = source.context.report
+        self.lineage = Lineage()  # of all of the source's rows; `importing.scan` knows that of a dataset
         self._source = source
         self.profiles: dict[str, ColumnProfile] = {}
         self._all_profiles: dict[str, ColumnProfile] = {}  # with empty ones for the dropped columns
@@ -298,6 +301,13 @@ class Table:
             self.report(f"left out {skipped:,} row(s) without a label")
         if self._located_photos:
             self.report(f"removed the GPS position from {self._located_photos:,} photo(s); your files are unchanged")
+
+    def lineage_of(self, places: Iterable[str]) -> Lineage:
+        """Return the lineage of some rows, given the locations that `rows` yields for them."""
+        if not self.lineage.origins:
+            return Lineage(self.lineage.terms)
+        origins = dict(zip((where for where, _ in self._source), self.lineage.row_origins(), strict=False))
+        return Lineage.of(self.lineage.terms, (origins[where] for where in places))
 
     def _number_remedy(self, name: str) -> str:
         remedy = "replace each such value with a plain number, or with an empty cell if it is missing"

@@ -18,7 +18,8 @@ from cachetools import TTLCache
 
 from hydra_node.chain.addresses import parse_address
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.datasets import items, personal_data
+from hydra_node.datasets import items
+from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError
 from hydra_node.gateway.data.budget import RelayRefusedError, fits_share
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload

@@ -21,6 +21,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import phones
 from hydra_node.models.balancing import GroupOf, find_groups
 from hydra_node.models.draft import Draft, count_trainable, naming_the_architecture, store_samples
+from hydra_node.models.exported import data_terms
 from hydra_node.models.huggingface import base_model, heads, processor_files, tasks
 from hydra_node.models.huggingface.round_trip import CHECKED_ROWS, check_round_trip
 from hydra_node.models.huggingface.tasks.base import Preprocessor
@@ -126,7 +127,12 @@ def draft(ipfs: IpfsClient, source: str, data: sharded.DatasetReader, options: T
         schedule=schedule(
             options, defaults, split.size, split.held_out, count_trainable(module), repeats=split.repeats
         ),
-        provenance={**origin, "description": description, "dataset": str(data.cid)},
+        provenance={
+            **origin,
+            "description": description,
+            "dataset": str(data.cid),
+            "data_terms": data_terms.inherit(folder, data.lineage.terms, note),
+        },
         recipe=recipe,
         lengths=lengths,
         fixed_tokens=preprocessor.fixed_tokens,

@@ -10,6 +10,7 @@ from msgspec import Meta, ValidationError
 
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import Column, abbreviate
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.view import MIN_PICTURE_SIDE, RowView
 from hydra_node.protocol.campaigns.wants import MAX_WANTS, WantedGroup, check_wants
@@ -88,6 +89,7 @@ class CampaignPolicy(Document, frozen=True, kw_only=True):
     columns: tuple[Column, ...]  # of the rows to collect; those with the role "unused" name groups
     reference: str  # CID of the sponsor's clean reference set, packed like a submission
     prompts: PostedPrompts | None = None  # if set, every item must answer one of them
+    reference_lineage: Lineage = Lineage()  # for the dataset, if the reference came from an earlier one
     license: Annotated[str, Meta(min_length=1, max_length=200)]  # of the reference and of every submission
     consent: Annotated[str, Meta(min_length=1, max_length=2000)]  # consent statement for contributors
     max_items: Annotated[int, Meta(ge=MIN_ITEMS, le=100_000)]

@@ -39,6 +39,9 @@ from hydra_node.roles.participant.account import require_tokens
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.escrow import recovery_for
 from hydra_node.roles.participant.invitation_links import key_of
+from hydra_node.roles.participant.withdrawals import (
+    network_name,
+)
 from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import find_daemon
 from hydra_node.session.session import Session
@@ -210,6 +213,7 @@ def store_accepted(client: ChainClient, ipfs: IpfsClient, number: int) -> Cid:
         columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
+        network=network_name(client),
         rule=scores.rule,
         entries=(entry,),
     )

@@ -8,8 +8,9 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import exporting, importing
 from hydra_node.datasets.campaign_manifest import Manifest, ManifestEntry, load_manifest, locked_entries, save, unseal
@@ -18,13 +19,17 @@ from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.datasets.readers.table import Table, open_table
 from hydra_node.datasets.sharded import CampaignDataset, open_dataset
-from hydra_node.events import Busy, DatasetRenewed, DatasetStored, Listener, Topic
+from hydra_node.events import Busy, DatasetStored, Listener, Topic
 from hydra_node.ipfs.disk import atomic_create
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.scores import ScoredSubmission
+from hydra_node.roles.participant.withdrawals import (
+    CurrentDataset,
+    apply_withdrawals,
+)
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
@@ -38,6 +43,34 @@ KEY_TIMEOUT = 30.0
 def key_ring(session: Session) -> KeyRing:
     """Return the keys of the sealed data that the wallet's node may read."""
     return KeyRing(SecretStore(WalletNode(session).folder / KEYS_FOLDER))
+
+
+def reachable_chain(session: Session) -> ChainClient | None:
+    """Return a connection that needs no wallet, or None if no network is configured or its endpoint is down."""
+    if not session.has_network:
+        return None
+    try:
+        return session.reader
+    except RpcUnavailableError as error:
+        session.note(f"going on without the chain: {error.what}")
+        return None
+
+
+def current_dataset(session: Session, cid: Cid) -> CurrentDataset:
+    """Return a dataset without the rows that have been withdrawn by now. See `apply_withdrawals`."""
+    client = reachable_chain(session)
+    is_new = bool(WalletNode(session).block_store().missing([cid]))
+
+    def fetch(ipfs: IpfsClient) -> CurrentDataset:
+        session.report(Busy("waiting for the download"))
+        current = apply_withdrawals(ipfs, cid, client, session.report)
+        if is_new and current.cid == str(cid):
+            # Only a root has provider records. A later peer would find it stored, and not learn who has its blocks.
+            ipfs.pin(cid, timeout=PULL_TIMEOUT)
+            ipfs.unpin(cid)
+        return current
+
+    return with_peers(session, fetch, client)
 
 
 @contextmanager
@@ -96,6 +129,7 @@ def export(session: Session, dataset: str, path: Path) -> int:
         return len(data), "" if path.suffix else exporting.describe(data)
 
     with atomic_create(path if path.suffix else path / exporting.DATA_FILE) as temporary:
+        cid = Cid.parse(current_dataset(session, cid).cid)
         locked = with_peers(session, download)
         if locked:
             _request_keys(session, locked)
@@ -104,30 +138,13 @@ def export(session: Session, dataset: str, path: Path) -> int:
         with atomic_create(path / "README.md") as temporary:
             temporary.write_text(card, encoding="utf-8", newline="\n")
     text = f"{pluralize(count, 'item')} written to {path}"
-    session.report(DatasetStored(text, Topic.DATASET_EXPORTED, dataset, count))
+    session.report(DatasetStored(text, Topic.DATASET_EXPORTED, str(cid), count))
     return count
-
-
-def renew(session: Session, dataset: str) -> str:
-    """Copy a campaign's dataset without the revoked submissions, and return the CID of the copy."""
-    client = session.reader
-    client.history.refresh()
-    revoked = {event.submission_id for event in client.history.find(Revoked)}
-
-    def copy(ipfs: IpfsClient) -> str:
-        manifest = load_manifest(ipfs, Cid.parse(dataset))
-        gone = revoked & {entry.submission for entry in manifest.entries}
-        newer = manifest.without(gone) if gone else manifest
-        cid = str(save(ipfs, newer))
-        text = f"dataset {cid}: {pluralize(len(newer), 'item')}, {pluralize(len(gone), 'submission')} removed"
-        session.report(DatasetRenewed(text, cid, len(newer), len(gone)))
-        return cid
-
-    return with_peers(session, copy, client)
 
 
 def publish_decrypted(session: Session, dataset: str) -> str:
     """Store a decrypted copy of a sealed dataset once the user has agreed, and return the CID of the copy."""
+    dataset = current_dataset(session, Cid.parse(dataset)).cid
     session.confirm("Make the dataset public permanently? Its contributors accepted the campaign's terms.")
 
     def decrypt(ipfs: IpfsClient) -> str:

@@ -29,7 +29,7 @@ def test_a_title_cannot_hide_the_price_in_a_prompt(monkeypatch, capsys):
 @pytest.mark.parametrize("text", ["<details>", r"\<details>", "![](https://example.org/pixel)"])
 def test_a_model_card_renders_no_markup_of_the_sponsor(field, text):
     trained = trained_model.TrainedModel(1, digits_spec(provenance={field: text}), CID, ("a step is false",))
-    card = model_card.render_card(trained, TransformersRecipe(Task.CAUSAL_LM), "none")
+    card = model_card.render_card(trained, TransformersRecipe(Task.CAUSAL_LM))
     page = MarkdownIt().render(card)
     assert "<details" not in page and "<img" not in page
 

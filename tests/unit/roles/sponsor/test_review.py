@@ -13,9 +13,11 @@ from typer.testing import CliRunner
 
 from hydra_node import Client
 from hydra_node.cli.main import app
+from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.roles.sponsor.campaigns.review import display
+from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
@@ -23,7 +25,7 @@ from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screen
 from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
 from hydra_node.system import filesystem
 from tests.support.hub import require_model
-from tests.support.reviews import HATEFUL, deliver, save_moderator, write_rows
+from tests.support.reviews import HATEFUL, deliver, save_moderator, write_recordings, write_rows
 
 TEXTS = ["a calm \x1b[2J day", f"they are {HATEFUL}", "write to ada@gmail.com", "a copy", "a fine day", "a long day"]
 
@@ -48,29 +50,40 @@ async def screen(delivery: Delivery, ledger: ReviewStore, model: str) -> str:
     return "\n".join(map(str, events))
 
 
+def flagged(delivery: Delivery, ledger: ReviewStore) -> list[int]:
+    return [item.index for item in Review(delivery, ledger).items(1, state="flagged")]
+
+
 def kept(delivery: Delivery, ledger: ReviewStore) -> dict[int, tuple[int, ...]]:
     manifest, _ = apply_review(delivery, ledger)
     return {submission_number(entry.submission): entry.accepted for entry in manifest.entries}
 
 
-async def test_flagged_items_stay_out_until_each_is_restored(tmp_path: Path, ledger: ReviewStore, model: str) -> None:
+async def test_a_flag_removes_nothing_but_personal_data_is_withheld(
+    tmp_path: Path, ledger: ReviewStore, model: str
+) -> None:
     delivery = texts(tmp_path)
     assert "English only" in await screen(delivery, ledger, model)
-    assert apply_review(delivery, ledger)[1] == {"flagged as hate speech": 1, "flagged as e-mail address": 1}
+    assert apply_review(delivery, ledger)[1] == {"withheld as e-mail address": 1}
+    unreviewed, _ = apply_review(delivery, ledger)
+    assert [entry.flagged for entry in unreviewed.entries] == [1, 0]
     review = Review(delivery, ledger)
     review.drop(1)
     assert kept(delivery, ledger) == {2: (0, 1)}
     with pytest.raises(HydraError, match="restore the submission first"):
         review.restore(1, [1])
     review.restore(1)
-    assert kept(delivery, ledger) == {1: (0,), 2: (0, 1)}
+    assert kept(delivery, ledger) == {1: (0, 1), 2: (0, 1)}
     review.restore(1, [1])
+    reviewed, _ = apply_review(delivery, ledger)
+    assert (reviewed.entries[0].flagged, reviewed.selection) == (0, unreviewed.selection)
     review.drop(2, np.array([0]))
     review.drop(2, [])
+    assert apply_review(delivery, ledger)[0].selection != reviewed.selection
     assert kept(delivery, ledger) == {1: (0, 1), 2: (1,)}
     assert kept(replace(delivery, campaign=2), ledger) == {1: (0, 1, 2), 2: (0, 1)}
     submission = review.submissions()[0]
-    assert (submission.kept, submission.flagged, submission.rejected, submission.unchecked) == (2, 1, 1, 1)
+    assert (submission.kept, submission.withheld, submission.rejected, submission.unchecked) == (2, 1, 1, 1)
     assert submission.reasons == "1 near duplicate"
 
 
@@ -80,8 +93,8 @@ def test_a_decision_survives_a_killed_process(tmp_path: Path, ledger: ReviewStor
     ledger.add_delivery(delivery)
     script = """
 import pathlib, psutil, sys
-from hydra_node.roles.sponsor.campaigns.review.submissions import Ledger, Review
-ledger = Ledger(pathlib.Path(sys.argv[1]))
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, ReviewStore
+ledger = ReviewStore(pathlib.Path(sys.argv[1]))
 Review(ledger.delivery(1), ledger).drop(1)
 psutil.Process().kill()
 """
@@ -123,10 +136,10 @@ async def test_moderation_is_never_skipped_silently_and_runs_once(
     with pytest.raises(HydraError, match="config set moderation none"):
         await screen(delivery, ledger, no_model_here)
     assert "WARNING: 5 items not checked" in await screen(delivery, ledger, NO_MODEL)
-    assert kept(delivery, ledger)[1] == (0, 1)
+    assert flagged(delivery, ledger) == []
     await screen(delivery, ledger, model)
     await screen(delivery, ledger, no_model_here)
-    assert kept(delivery, ledger)[1] == (0,)
+    assert flagged(delivery, ledger) == [1]
 
 
 async def test_a_command_and_its_node_load_one_model(
@@ -143,7 +156,7 @@ async def test_every_message_of_a_conversation_is_read(tmp_path: Path, ledger: R
     rows = [{"messages": [{"role": "user", "content": a}, {"role": "assistant", "content": b}]} for a, b in turns]
     delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...")
     await screen(delivery, ledger, model)
-    assert kept(delivery, ledger) == {1: (0,)}
+    assert flagged(delivery, ledger) == [1, 2]
 
 
 async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Path, ledger: ReviewStore) -> None:
@@ -194,4 +207,31 @@ async def test_the_command_hides_flagged_texts_and_restores_them(
     with pytest.raises(HydraError, match="name items with --item"):
         run("--submission 1 --state flagged --drop")
     assert "will be invited" in run("--submission 1 --item 2 --restore --invite")
-    assert kept(delivery, ledger)[1] == (0, 2)
+    assert kept(delivery, ledger)[1] == (0, 1, 2)
+
+
+def test_numbers_and_lists_are_shown_as_they_were_sent() -> None:
+    row = {"count": 397317001.0, "tags": ["O", "PER"], "topics": []}
+    assert [cell.text for cell in display.cells(row)] == ["397317001", "O | PER", ""]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the player is a shell script")
+def test_the_command_plays_recordings_and_says_what_to_drop(
+    tmp_path: Path, ledger: ReviewStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run(options: str) -> str:
+        return CliRunner().invoke(app, f"campaign review 1 {options}", catch_exceptions=False).output
+
+    delivery = deliver(write_recordings(tmp_path / "clips"), ".", ".")
+    ledger.add_comparisons(delivery, {2: SubmissionComparison(1, {0: "it differs"}, Contradicted.OTHERS)})
+    monkeypatch.setattr(Client, "campaign", campaign := MagicMock())
+    campaign().review.return_value = review = Review(delivery, ledger)
+    assert "campaign review 1 --submission 2 --drop" in " ".join(run("").split())
+
+    monkeypatch.setenv("PATH", str(tmp_path))
+    with pytest.raises(HydraError, match="listen on the dashboard"):
+        run("--submission 1 --play")
+    (tmp_path / "aplay").write_text(f'#!/bin/sh\n/bin/cp "$1" "{tmp_path}/heard"')
+    (tmp_path / "aplay").chmod(0o700)
+    assert "dialect: coast" in run("--submission 1 --play")
+    assert np.array_equal(audio.decode((tmp_path / "heard").read_bytes()), review.items(1)[0].row["audio"])

@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 import pytest
 
-from hydra_node.datasets import items, personal_data, unicode
+from hydra_node.datasets import items, unicode
 from hydra_node.datasets.columns import Column
+from hydra_node.datasets.readers import personal_data
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import find_groups, parse_wants
 from hydra_validator.scoring.encoders import fit_encoder

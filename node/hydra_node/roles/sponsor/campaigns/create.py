@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
@@ -25,7 +24,7 @@ from hydra_node.protocol.campaigns.policy import (
     InvalidPolicyError,
     PinnedModel,
 )
-from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, located_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
@@ -61,7 +60,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     """Open a campaign unless an equal request has, `follow` it, and return its number."""
     require_type("request", request, CampaignRequest)
     invited = list(dict.fromkeys(map(session.address_of, request.invite)))
-    source = names.resolve(session, request.reference)
+    source, identity = names.resolve_with_identity(session, request.reference)
     with datasets.scan(session, source, request.columns, publishes=True) as table:
         policy = CampaignPolicy.from_fields(
             title=request.title,
@@ -81,7 +80,8 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             sealed=request.sealed,
         )
         view = policy.view
-        examples = to_items(table, policy.columns)
+        places, examples = zip(*located_items(table, policy.columns), strict=True)
+        policy = policy.replace(reference_lineage=table.lineage_of(places))
     prompts = None
     prompt_source = names.resolve(session, request.prompts)
     if request.has_prompts:
@@ -92,7 +92,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     wants = parse_wants(request.wants, view)
     client = session.signer
     inputs = ("reference", "prompts", "encoder", "language_model")
-    key = request_key(request, client.currency, *inputs, reference=source, prompts=prompt_source)
+    key = request_key(request, client.currency, *inputs, reference=identity, prompts=prompt_source)
     resumed = resume_opening(session, key)
     if resumed:
         _invite(session, resumed, key, invited, session.report)
@@ -256,9 +256,7 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"it is open for {format_wait(offer.duration - terms.reveal_seconds)}; the pay and your dataset follow within "
         f"about {format_wait(seconds_until_pay(client, offer, terms))}"
     )
-    if policy.sealed:
-        notice = timedelta(seconds=client.escrow.limits().notice_seconds + offer.window)
-        session.note(f"build the dataset within {notice} of the campaign's end: revoked submissions are then erased")
+    session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)
     session.confirm(
         f"Escrow {amount(offer.reward, 'exact')} for '{policy.title}', {amount(offer.validator_fee, 'up')} of it for "

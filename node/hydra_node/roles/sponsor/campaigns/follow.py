@@ -2,12 +2,11 @@
 
 import asyncio
 
-from hydra_node.chain.bindings.events import JobEnded, Revealed, Revoked
+from hydra_node.chain.bindings.events import JobEnded, Revealed
 from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.rewards import RewardTree
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.datasets import campaign_manifest
 from hydra_node.datasets.campaign_manifest import (
     MAX_GROUP_NAME,
@@ -19,7 +18,7 @@ from hydra_node.datasets.campaign_manifest import (
     no_keys,
 )
 from hydra_node.errors import HydraError
-from hydra_node.events import DatasetStored, Listener, Notice, Topic
+from hydra_node.events import Busy, DatasetStored, Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
@@ -30,6 +29,11 @@ from hydra_node.protocol.settlements import fetching_result
 from hydra_node.roles.participant.datasets import manifest_entry
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import recovery_for
+from hydra_node.roles.participant.withdrawals import (
+    find_withdrawn,
+    manifest_without,
+    network_name,
+)
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
@@ -38,6 +42,7 @@ from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inp
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
 from hydra_node.session.session import Session
+from hydra_node.system import extras
 from hydra_node.system.terminal import pluralize
 
 KEY_TIMEOUT = 120.0
@@ -83,9 +88,20 @@ def review(session: Session, number: int) -> Review:
     async def fetch(report: Listener) -> Review:
         async with WalletNode(session).guest(client) as host:
             delivery, ledger = await _receive(client, host, number, session.config, report)
+            if await asyncio.to_thread(ledger.comparisons, delivery) is None:
+                report(Busy("waiting for the comparison of the submissions"))
+                policy = await fetch_policy(client, host, number)
+                await asyncio.to_thread(_compare, host, policy, delivery, ledger)
         return Review(delivery, ledger)
 
     return session.run(fetch)
+
+
+def _compare(host: Host, policy: CampaignPolicy, delivery: Delivery, ledger: ReviewStore) -> None:
+    with extras.explained():
+        from hydra_node.roles.sponsor.campaigns.review import comparing  # imports scikit-learn
+
+        ledger.add_comparisons(delivery, comparing.compare_delivery(host.ipfs, policy, delivery))
 
 
 async def build_dataset(client: ChainClient, host: Host, campaign: int, config: Config, report: Listener) -> Cid:
@@ -104,6 +120,10 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
     if left_out:
         text = f"left out {pluralize(left_out.total(), 'item')} ({reasons}); {remedy}"
         report(Notice(text, Topic.ITEMS_LEFT_OUT, job=campaign))
+    if flagged := sum(entry.flagged for entry in manifest.entries):
+        command = client.command(f"campaign review {campaign}")
+        text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
+        report(Notice(text, Topic.ITEMS_FLAGGED, job=campaign))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     policy = await fetch_policy(client, host, campaign)
@@ -147,11 +167,11 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
     await asyncio.to_thread(host.ipfs.pin, evidence, max_bytes=MAX_BLOCK_BYTES)
     policy = await fetch_policy(client, host, campaign)
     manifest = await asyncio.to_thread(_manifest, client, host, campaign, policy, Scores.read(document))
+    manifest = await asyncio.to_thread(_without_withdrawn, client, host, campaign, manifest, report)
     get_keys: KeyLookup = no_keys
     if policy.sealed:
         exchange = KeyExchange(host, client, serve=False)
         get_keys = exchange.ring.get_keys
-        manifest = await asyncio.to_thread(_without_erased, client, campaign, manifest, get_keys, report)
         await exchange.unlock(manifest, KEY_TIMEOUT)
     # Loading fetches every payload, so this node can provide the entire dataset.
     for entry in manifest.entries:
@@ -159,21 +179,14 @@ async def _store_accepted(client: ChainClient, host: Host, campaign: int, result
     return await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
 
 
-def _without_erased(
-    client: ChainClient, campaign: int, manifest: Manifest, keys: KeyLookup, report: Listener
+def _without_withdrawn(
+    client: ChainClient, host: Host, campaign: int, manifest: Manifest, report: Listener
 ) -> Manifest:
-    """Omit revoked submissions whose keys were destroyed before this node got them."""
-    job = lifecycle.job_state(client.history, campaign)
-    if chain_time(client.rpc) < job.ended_at + job.notice_seconds:
-        return manifest
-    revoked = {event.submission_id for event in client.history.find(Revoked, job_id=campaign)}
-    lost = {entry.submission for entry in manifest.entries if entry.submission in revoked and not keys(entry.payload)}
-    if len(lost) == len(manifest.entries):
-        raise _failure(client, campaign, "all accepted submissions were revoked, and their keys destroyed")
-    if lost:
-        text = f"left out {pluralize(len(lost), 'revoked submission')}, whose keys were destroyed"
-        report(Notice(text, Topic.SUBMISSIONS_ERASED, job=campaign))
-    return manifest.without(lost)
+    """Omit withdrawn submissions before anything is fetched, since their data and keys may be gone."""
+    remaining = manifest_without(host.ipfs, manifest, find_withdrawn(client, manifest.lineage, report))
+    if not remaining.entries:
+        raise _failure(client, campaign, "all accepted submissions were withdrawn")
+    return remaining
 
 
 def _failure(client: ChainClient, campaign: int, reason: str) -> CampaignFailedError:
@@ -193,10 +206,13 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
         raise _failure(client, campaign, "nothing was accepted")
     reference = Cid.parse(policy.reference)
     return Manifest(
-        reference=Reference(reference, len(load_reference(host.ipfs, policy.columns, reference))),
+        reference=Reference(
+            reference, len(load_reference(host.ipfs, policy.columns, reference)), policy.reference_lineage
+        ),
         columns=policy.columns,
         license=policy.license,
         consent=policy.consent,
+        network=network_name(client),
         rule=scores.rule,
         entries=entries,
         groups=scores.groups,

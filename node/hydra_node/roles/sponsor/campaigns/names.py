@@ -8,11 +8,13 @@ from typing import Any, Protocol, runtime_checkable
 
 from hydra_node.chain.contracts.lifecycle import current_phase
 from hydra_node.chain.enums import Kind
+from hydra_node.datasets.importing import dataset_cid
 from hydra_node.datasets.readers.frames import Frame, InMemoryData, is_in_memory, to_frame
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.roles.participant.campaign_status import campaign_status
+from hydra_node.roles.participant.datasets import current_dataset
 from hydra_node.roles.participant.listing import require_job
 from hydra_node.roles.sponsor.campaigns.follow import resume
 from hydra_node.session.session import Session
@@ -46,8 +48,8 @@ def as_list(data: object) -> list[Any]:
     return list(data) if isinstance(data, list | tuple) else [data]
 
 
-def resolve_all(session: Session, data: object) -> dict[str, str | Frame]:
-    """`resolve` one source or a list of them. The keys are the names that messages use."""
+def look_up_all(session: Session, data: object) -> dict[str, str | Frame]:
+    """`look_up` one source or a list of them. The keys are the names that messages use."""
     sources = as_list(data)
     resolved: dict[str, str | Frame] = {}
     for position, source in enumerate(sources):
@@ -55,11 +57,26 @@ def resolve_all(session: Session, data: object) -> dict[str, str | Frame]:
             frame = to_frame(source, position if len(sources) > 1 else None)
             resolved[frame.name] = frame
         else:
-            resolved[_name_of(source)] = resolve(session, source)
+            resolved[_name_of(source)] = look_up(session, source)
     return resolved
 
 
 def resolve(session: Session, source: Source) -> str | Frame:
+    """`look_up` a source whose rows will be read. A dataset loses those that have been withdrawn."""
+    return resolve_with_identity(session, source)[0]
+
+
+def resolve_with_identity(session: Session, source: Source) -> tuple[str | Frame, str | Frame]:
+    """`resolve` a source, and also return what stands for it in a request's key. See `CurrentDataset.identity`."""
+    found = look_up(session, source)
+    cid = dataset_cid(found)
+    if cid is None:
+        return found, found
+    dataset = current_dataset(session, cid)
+    return dataset.cid, dataset.identity
+
+
+def look_up(session: Session, source: Source) -> str | Frame:
     """Return a source in the form that the readers take. Only a campaign needs a chain and a wallet.
 
     A campaign becomes the CID of its reviewed dataset, once it has ended, and data in memory becomes a `Frame`.

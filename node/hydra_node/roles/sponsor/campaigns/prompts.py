@@ -43,6 +43,12 @@ def open_prompts(
         source = _read_lines(source, options.encoding, session.note)
     own = ReadOptions(image=options.image, personal_data=options.personal_data)
     with datasets.scan(session, source, own, publishes=publishes) as table:
+        if publishes and table.lineage.origins:
+            # An answer repeats its prompt, and has only its own submission as its origin.
+            raise InvalidDataError(
+                "a campaign's items cannot be prompts, because their contributors could no longer withdraw them",
+                remedy="if they have agreed to that, save the items with `hydra-node dataset pull`, and name the file",
+            )
         return read_prompts(table, view, reference)
 
 

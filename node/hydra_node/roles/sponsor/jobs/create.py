@@ -17,6 +17,7 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.recipe import AUTO_MODEL, MODEL_KEYWORDS
 from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
+from hydra_node.roles.participant.datasets import reachable_chain
 from hydra_node.roles.participant.listing import title_file
 from hydra_node.roles.sponsor.availability import Demand, warn_if_unserved
 from hydra_node.roles.sponsor.idempotency import request_key, resume_opening
@@ -28,11 +29,12 @@ from hydra_node.roles.sponsor.jobs.follow import follow, open_job, resume
 from hydra_node.roles.sponsor.jobs.inputs import (
     JobInputs,
     check_out,
+    confirm_data,
     copy_inputs,
     open_store,
-    reachable_chain,
     resolve_inputs,
     temporary_store,
+    warn_of_later_withdrawals,
 )
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.price import Quote, parse_reward, quote, warn_of_terms
@@ -69,7 +71,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
         # 1. Look for the job of an equal request. Planning takes long, but only a plan tells modules apart.
         planned = None
         if isinstance(request.model, str | Path):
-            key = job_key(request, chain.currency, list(inputs.sources.values()))
+            key = job_key(request, chain.currency, inputs.identities())
         else:
             planned = _plan(session, request, inputs, store, chain)
             traced = {"model": planned.spec.program, "data": planned.spec.dataset, "loss": None}
@@ -80,6 +82,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
             # 2. Plan and price the job, and ask the sponsor.
             reward = parse_reward(chain, request.reward)
             require_tokens(chain, reward + chain.escrow.opening_fee(reward))
+            confirm_data(session, inputs)
             planned = planned or _plan(session, request, inputs, store, chain)
             price = quote(chain, request, planned)
             _review(session, request, planned, price)
@@ -98,6 +101,7 @@ def create_job(session: Session, request: JobRequest, *, wait: bool, out: Path |
     if number is None:
         number = session.run(escrow)
     else:
+        warn_of_later_withdrawals(session, inputs, number)
         if inputs.holdout:
             evaluation.remember(session, number, inputs.holdout)
         _set_early_stopping(session, number, request)
@@ -121,7 +125,7 @@ def dry_run(session: Session, request: JobRequest) -> Plan:
 def job_key(request: JobRequest, currency: Currency, sources: list[str | Frame]) -> str:
     """Return the key by which a request that names its model finds its job again.
 
-    The `sources` are its data after `names.resolve`, so that a changed review counts like an edited file.
+    The `sources` are its `JobInputs.identities`, so that a changed review counts like an edited file.
     """
     # "mlp" is no path. If a folder of that name counted, exporting to it would make the next run pay again.
     inputs = ("data",) if str(request.model) in MODEL_KEYWORDS else ("model", "data")

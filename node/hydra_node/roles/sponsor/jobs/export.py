@@ -12,12 +12,11 @@ from hydra_node.chain.enums import Kind
 from hydra_node.compute.engine.program import Program
 from hydra_node.compute.exact.weights import Encoding
 from hydra_node.compute.inputs import open_program
-from hydra_node.datasets import sharded
 from hydra_node.errors import InvalidOptionError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
-from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.models.exported import data_terms
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
@@ -64,11 +63,11 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_res
         test_results: A further section of the card, in Markdown.
 
     Raises:
-        StorageError: No peer provides the weights, the checkpoint or the dataset's license.
+        StorageError: No peer provides the weights or the checkpoint.
         InsufficientMemoryError: The model does not fit in memory.
     """
     program = open_program(ipfs, trained.spec)
-    card = _card(ipfs, program, trained, test_results)
+    card = _card(program, trained, test_results)
     folder.mkdir()
     save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
     if isinstance(read_recipe(program), NetworkRecipe):
@@ -76,14 +75,14 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_res
 
         write_onnx(folder)
     (folder / CARD_FILE).write_bytes(card)
+    data_terms.save(folder, trained.spec.provenance.data_terms)
     if trained.metrics:
         (folder / "metrics.json").write_text(json.dumps(trained.metrics, indent=2), encoding="utf-8", newline="\n")
 
 
-def _card(ipfs: IpfsClient, program: Program, trained: TrainedModel, test_results: str) -> bytes:
-    data_license = sharded.open_dataset(ipfs, Cid.parse(trained.spec.dataset)).license_name
+def _card(program: Program, trained: TrainedModel, test_results: str) -> bytes:
     has_8_bits = Encoding.INT8 in program.manifest.encodings.values()
-    card = render_card(trained, read_recipe(program), data_license, has_8_bits=has_8_bits, test_results=test_results)
+    card = render_card(trained, read_recipe(program), has_8_bits=has_8_bits, test_results=test_results)
     return card.encode()
 
 
@@ -130,8 +129,7 @@ async def export_found(
     assert number is not None
     home = session.config.home
     outcome = records.load_outcome(home, str(trained.checkpoint))
-    what = f"job {number}'s dataset, whose license the card states,"
-    with settlements.fetching_result(session.reader.history, number, what, ", or use --out FILE.safetensors"):
+    with settlements.fetching_result(session.reader.history, number, f"the model of job {number}"):
         await write_model(ipfs, trained, path, outcome)
 
     lines = []
@@ -152,7 +150,7 @@ def rewrite_card(home: Path, ipfs: IpfsClient, trained: TrainedModel, folder: Pa
     """Replace the card in an earlier export of the same checkpoint. Blocking."""
     test_results = wording.for_card(records.load_outcome(home, str(trained.checkpoint)))
     with atomic_write(folder / CARD_FILE) as file:
-        file.write(_card(ipfs, open_program(ipfs, trained.spec), trained, test_results))
+        file.write(_card(open_program(ipfs, trained.spec), trained, test_results))
 
 
 def load_into(session: Session, number: int, model: nn.Module) -> None:

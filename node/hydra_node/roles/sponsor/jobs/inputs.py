@@ -7,20 +7,21 @@ reach, and are copied to the node only for a confirmed job.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Iterator, Mapping
 from functools import partial
 from os import PathLike
 from pathlib import Path
+from types import MappingProxyType
 from typing import NamedTuple
 
-from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.chain.bindings.events import JobOpened, Revoked
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.datasets import importing
 from hydra_node.datasets.campaign_manifest import KeyLookup, no_keys
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import Frame
 from hydra_node.errors import InvalidOptionError
+from hydra_node.events import Notice, Topic
 from hydra_node.ipfs.blockstore.fetching import FetchingReader
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.ipld.cid import Cid
@@ -28,7 +29,10 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.ipfs.kubo.server import KuboRpcServer
 from hydra_node.models.recipe import MODEL_KEYWORDS
 from hydra_node.p2p.host import Host
-from hydra_node.roles.participant.datasets import key_ring
+from hydra_node.roles.participant.datasets import current_dataset, key_ring, reachable_chain
+from hydra_node.roles.participant.withdrawals import (
+    CurrentDataset,
+)
 from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.roles.sponsor.jobs import evaluation
 from hydra_node.roles.sponsor.jobs.evaluate import records
@@ -53,12 +57,18 @@ class JobInputs(NamedTuple):
         holdout: The test set, if there is one.
         trainers: The distinct addresses of the named trainers, sorted.
         get_keys: Finds the keys of a sealed test set.
+        datasets: What is known about those of the `sources` that are datasets, by name.
     """
 
     sources: dict[str, str | Frame]
     holdout: records.Holdout | None
     trainers: list[str]
     get_keys: KeyLookup = no_keys
+    datasets: Mapping[str, CurrentDataset] = MappingProxyType({})
+
+    def identities(self) -> list[str | Frame]:
+        """Return the sources in the form that makes two requests equal, whatever was withdrawn between them."""
+        return [self.datasets[name].identity if name in self.datasets else each for name, each in self.sources.items()]
 
 
 def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
@@ -74,16 +84,49 @@ def resolve_inputs(session: Session, request: JobRequest) -> JobInputs:
 
     sources = {}
     if isinstance(request.model, str | Path):  # for a module, even a `datasets.Dataset` holds finished samples
-        sources = names.resolve_all(session, request.data)
+        sources = names.look_up_all(session, request.data)
     if sources and all(map(importing.dataset_cid, sources.values())):
         _reject_reading_options(request)
+    cids = {name: importing.dataset_cid(source) for name, source in sources.items()}
+    datasets = {name: current_dataset(session, cid) for name, cid in cids.items() if cid}
+    sources |= {name: dataset.cid for name, dataset in datasets.items()}
 
     holdout = None
     if request.test is not None:
         # The other options choose the training data's columns. One that is dropped there may define the groups here.
         options = ReadOptions(encoding=request.columns.encoding, skip_unlabeled=request.columns.skip_unlabeled)
         holdout = evaluation.locate(session, request.test, request.group_by, options)
-    return JobInputs(sources, holdout, trainers, key_ring(session).get_keys)
+    return JobInputs(sources, holdout, trainers, key_ring(session).get_keys, datasets)
+
+
+def confirm_data(session: Session, inputs: JobInputs) -> None:
+    """Ask before training on items that are flagged, or may have been withdrawn. Raises HydraError for a refusal."""
+    for name, dataset in inputs.datasets.items():
+        if not dataset.is_checked:
+            session.confirm(f"Train on {name}, although contributors may have withdrawn some of it?")
+        flagged = [origin for origin in dataset.origins if origin.flagged]
+        if flagged:
+            count = pluralize(sum(origin.flagged for origin in flagged), "item")
+            campaign = min(origin.campaign for origin in flagged)
+            text = (
+                f"WARNING: {name} holds {count} flagged as hate speech or a threat, perhaps wrongly; to keep or drop "
+                f"each, run `hydra-node campaign review {campaign}`, and then train on campaign:{campaign}"
+            )
+            session.report(Notice(text, Topic.ITEMS_FLAGGED))
+            session.confirm(f"Train on {count} whose flags nobody has reviewed?")
+
+
+def warn_of_later_withdrawals(session: Session, inputs: JobInputs, job: int) -> None:
+    """Warn that a job which a repeated request has found is older than a withdrawal from one of its campaigns."""
+    campaigns = {origin.campaign for dataset in inputs.datasets.values() for origin in dataset.origins}
+    if not campaigns:
+        return
+    history = session.signer.history
+    history.refresh()
+    withdrawn_at = [event.position() for event in history.find(Revoked) if event.job_id in campaigns]
+    if withdrawn_at and any(event.position() < max(withdrawn_at) for event in history.find(JobOpened, job_id=job)):
+        text = f"WARNING: job {job} keeps what was withdrawn after it opened; for a job without that, add --request-id"
+        session.report(Notice(text, Topic.ITEMS_WITHDRAWN, job=job))
 
 
 def _check_trainers(count: int, needed: int) -> None:
@@ -147,17 +190,6 @@ async def open_store(session: Session, inputs: JobInputs, store: BlockStore) -> 
             fetch = partial(_fetch_through, host, store)
         server = await stack.enter_async_context(KuboRpcServer(store, fetch))
         yield stack.enter_context(IpfsClient(server.api))
-
-
-def reachable_chain(session: Session) -> ChainClient | None:
-    """Return a connection that needs no wallet, or None if no network is configured or its endpoint is down."""
-    if not session.has_network:
-        return None
-    try:
-        return session.reader
-    except RpcUnavailableError as error:
-        session.note(f"going on without the chain: {error.what}")
-        return None
 
 
 async def _fetch_through(host: Host, store: BlockStore, *cids: Cid) -> None:

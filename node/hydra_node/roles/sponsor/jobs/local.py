@@ -28,7 +28,14 @@ from hydra_node.models.options import DEFAULT_TRAINERS
 from hydra_node.roles.sponsor.jobs import export, summary
 from hydra_node.roles.sponsor.jobs.continuation import with_base_model
 from hydra_node.roles.sponsor.jobs.evaluate import wording
-from hydra_node.roles.sponsor.jobs.inputs import JobInputs, check_out, open_store, resolve_inputs, temporary_store
+from hydra_node.roles.sponsor.jobs.inputs import (
+    JobInputs,
+    check_out,
+    confirm_data,
+    open_store,
+    resolve_inputs,
+    temporary_store,
+)
 from hydra_node.roles.sponsor.jobs.plan import JobPlan, plan
 from hydra_node.roles.sponsor.jobs.request import JobRequest, PaymentOptions
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel, choose_step, store_kept
@@ -70,6 +77,7 @@ def train_locally(session: Session, request: JobRequest, out: Path) -> ModelExpo
     setting = config.current(session.config.home).get("threads")
     threads = config.parse_setting("threads", setting) if setting else joblib.cpu_count()
     inputs = resolve_inputs(session, request)
+    confirm_data(session, inputs)
 
     async def work(report: Listener) -> ModelExported:
         async with open_store(session, inputs, store) as ipfs:

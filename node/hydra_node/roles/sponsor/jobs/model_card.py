@@ -5,7 +5,8 @@ from collections.abc import Sequence
 
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
-from hydra_node.datasets.exporting import escape_markdown
+from hydra_node.datasets.exporting import describe_consent, escape_markdown
+from hydra_node.datasets.lineage import Lineage
 from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.recipe import (
@@ -27,7 +28,7 @@ tags: [hydra]
 {header}---
 # Model of {origin}
 {facts}
-
+{consent}
 ## Metrics
 {metrics}
 {test_results}
@@ -116,7 +117,6 @@ def _describe_verification(trained: TrainedModel) -> str:
 def render_card(
     trained: TrainedModel,
     recipe: Recipe,
-    data_license: str,
     *,
     has_8_bits: bool = False,
     test_results: str = "",
@@ -135,7 +135,7 @@ def render_card(
         "Base model revision": origin.revision,
         "Base model license": (origin.model_license or "unknown") if origin.model else "",
         "Dataset CID": origin.dataset or spec.dataset,
-        "Dataset license": columns.abbreviate([data_license]),  # untrusted: one short line
+        "Dataset license": repr(Lineage(origin.data_terms).license_name)[1:-1],  # untrusted, so on one line
         "Training": f"{spec.steps * spec.inner_steps:,} steps of {spec.global_batch // spec.inner_steps:,} samples"
         + (f", averaged every {spec.inner_steps:,} steps (DiLoCo)" if spec.local else ""),
         "Checkpoint": f"after {pluralize(trained.step, 'step')}" + ("" if trained.is_final else ", not final"),
@@ -153,6 +153,7 @@ def render_card(
         header="".join(f"{key}: {json.dumps(value)}\n" for key, value in header.items() if value),
         origin=f"Hydra job {trained.job_id}" if trained.job_id else "a local Hydra run",
         facts="\n".join(f"- {name}: {escape_markdown(str(value))}" for name, value in facts.items() if value),
+        consent=describe_consent(origin.data_terms),
         metrics=_metrics_section(trained, recipe),
         test_results=test_results,
         verification=_describe_verification(trained),

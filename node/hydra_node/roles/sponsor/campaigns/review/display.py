@@ -8,9 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from hydra_node.datasets import images
+from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import Row
-from hydra_node.protocol.campaigns.view import message_text
 from hydra_node.roles.sponsor.campaigns.review.submissions import ItemState, ReviewedItem
 
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
@@ -20,11 +19,12 @@ _SHOWN_NUMBERS = 64
 
 @dataclass(frozen=True)
 class Cell:
-    """A column or a message. A picture has a `png`, which was encoded here from raw pixels."""
+    """A column or a message. A picture has a `png` and a recording a `wav`, both encoded here from raw values."""
 
     name: str
     text: str
     png: bytes = b""
+    wav: bytes = b""
 
 
 def is_sensitive(item: ReviewedItem) -> bool:
@@ -38,15 +38,21 @@ def cells(row: Row) -> Iterator[Cell]:
         name = visible(column)
         match value:
             case bytes():
-                yield Cell(name, "(a picture)", value)
-            case [] | [str(), *_]:
-                yield Cell(name, visible(" | ".join(value)))
+                width, height = images.decode(value).size
+                yield Cell(name, f"(a picture of {width} x {height} pixels)", value)
+            case [dict(), *_]:
+                for message in value:
+                    yield Cell(visible(message["role"]), visible(message["content"]))
+                    further = sorted(message.keys() - {"role", "content"})
+                    yield from (Cell(visible(field), visible(str(message[field]))) for field in further)
             case list():
-                yield from (Cell(message["role"], visible(message_text(message))) for message in value)
+                yield Cell(name, visible(" | ".join(value)))
+            case np.ndarray() if value.dtype == np.int16:  # no other kind of column has this type
+                yield Cell(name, f"(a recording of {len(value) / audio.SAMPLE_RATE:.1f} s)", wav=audio.encode(value))
             case np.ndarray():
                 yield Cell(name, np.array2string(value.ravel(), threshold=_SHOWN_NUMBERS), _draw(value))
             case float():
-                yield Cell(name, repr(value).removesuffix(".0"))
+                yield Cell(name, str(value).removesuffix(".0"))
             case None:
                 yield Cell(name, "")
             case _:

@@ -1,7 +1,6 @@
 """The flags and decisions of one deployment's campaigns. Every change is on disk when its method returns."""
 
 import sqlite3
-from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass
@@ -9,10 +8,15 @@ from enum import StrEnum, auto
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+import msgspec
+
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.database import open_database, transaction
-from hydra_node.chain.deployment import chain_name
 from hydra_node.errors import HydraError
+from hydra_node.roles.participant.withdrawals import (
+    network_name,
+)
+from hydra_node.roles.sponsor.campaigns.review.comparison import SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.system.filesystem import private_directory
 
@@ -24,6 +28,7 @@ CREATE TABLE IF NOT EXISTS deliveries (campaign PRIMARY KEY, sponsor, folder, ma
 CREATE TABLE IF NOT EXISTS findings (
     campaign, screen, submission, item, flags, PRIMARY KEY (campaign, screen, submission, item)
 );
+CREATE TABLE IF NOT EXISTS comparisons (campaign PRIMARY KEY, manifest_cid, results);
 CREATE TABLE IF NOT EXISTS decisions (campaign, submission, item, decision, PRIMARY KEY (campaign, submission, item));
 CREATE TABLE IF NOT EXISTS invitees (sponsor, contributor, request, PRIMARY KEY (sponsor, contributor));
 """
@@ -59,7 +64,7 @@ class ReviewStore:
     @classmethod
     def of(cls, home: Path, client: ChainClient) -> Self:
         """Return the ledger of a client's deployment. It is in the home, so that it holds for every data directory."""
-        return cls(home / "reviews" / f"{chain_name(client.rpc)}-{client.escrow.address}.sqlite")
+        return cls(home / "reviews" / f"{network_name(client)}.sqlite")
 
     def add_delivery(self, delivery: Delivery) -> None:
         self._write("REPLACE INTO deliveries VALUES (?, ?, ?, ?, ?)", [astuple(delivery)])
@@ -80,13 +85,23 @@ class ReviewStore:
         rows = self._read("SELECT submission, item FROM findings WHERE campaign = ? AND screen = ?", campaign, screen)
         return {ItemPosition(*row) for row in rows}
 
-    def flags(self, campaign: int) -> dict[ItemPosition, tuple[str, ...]]:
-        """Return the flags of the items that have any."""
-        query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND flags != '' ORDER BY screen"
-        found: dict[ItemPosition, tuple[str, ...]] = defaultdict(tuple)
-        for submission, item, flags in self._read(query, campaign):
-            found[ItemPosition(submission, item)] += tuple(flags.split(","))
-        return dict(found)
+    def flags(self, campaign: int, screen: Screen) -> dict[ItemPosition, tuple[str, ...]]:
+        """Return one screen's flags, for the items that have any."""
+        query = "SELECT submission, item, flags FROM findings WHERE campaign = ? AND screen = ? AND flags != ''"
+        rows = self._read(query, campaign, screen)
+        return {ItemPosition(submission, item): tuple(flags.split(",")) for submission, item, flags in rows}
+
+    # Contradictions
+
+    def add_comparisons(self, delivery: Delivery, results: Mapping[int, SubmissionComparison]) -> None:
+        row = (delivery.campaign, delivery.manifest_cid, msgspec.json.encode(results))
+        self._write("REPLACE INTO comparisons VALUES (?, ?, ?)", [row])
+
+    def comparisons(self, delivery: Delivery) -> dict[int, SubmissionComparison] | None:
+        """Return each submission's comparison, or None if none was made since the last withdrawal."""
+        query = "SELECT results FROM comparisons WHERE campaign = ? AND manifest_cid = ?"
+        rows = self._read(query, delivery.campaign, delivery.manifest_cid)
+        return msgspec.json.decode(rows[0][0], type=dict[int, SubmissionComparison]) if rows else None
 
     # Decisions
 

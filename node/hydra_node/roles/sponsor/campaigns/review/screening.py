@@ -8,8 +8,8 @@ from dataclasses import dataclass
 
 import filelock
 
-from hydra_node.datasets import personal_data
 from hydra_node.datasets.items import Item
+from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError, UnsupportedModelError
 from hydra_node.events import Busy, Listener, Note, Notice, Topic
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery

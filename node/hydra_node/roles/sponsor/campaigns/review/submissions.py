@@ -1,10 +1,12 @@
 """Browse a campaign's submissions, and decide what its dataset holds."""
 
+import hashlib
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
 
+import msgspec
 from msgspec.structs import replace
 
 from hydra_node.chain.addresses import parse_address
@@ -12,29 +14,40 @@ from hydra_node.datasets.campaign_manifest import Manifest
 from hydra_node.datasets.columns import Row
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.scores import ScoredSubmission, Standing
+from hydra_node.roles.sponsor.campaigns.review.comparison import Contradicted, SubmissionComparison
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submission_number
-from hydra_node.roles.sponsor.campaigns.review.ledger import WHOLE_SUBMISSION, Decision, ItemPosition, ReviewStore
+from hydra_node.roles.sponsor.campaigns.review.ledger import (
+    WHOLE_SUBMISSION,
+    Decision,
+    ItemPosition,
+    ReviewStore,
+    Screen,
+)
 
 PAGE_ITEMS = 24
 
 
 class ItemState(StrEnum):
-    """Whether an item is in the dataset, or who left it out: an advisory check, the sponsor or the validators."""
+    """Whether an item is in the dataset, and why."""
 
     KEPT = auto()
-    FLAGGED = auto()
-    DROPPED = auto()
-    REJECTED = auto()
+    # The classifier errs most on harmless texts about some groups, so removing what it flags would bias the dataset.
+    FLAGGED = auto()  # in the dataset, with a moderation flag that awaits a decision
+    WITHHELD = auto()  # left out for personal data, until the sponsor restores it
+    DROPPED = auto()  # by the sponsor
+    REJECTED = auto()  # by the validators
 
 
 @dataclass(frozen=True, kw_only=True)
 class ReviewedSubmission:
-    """One submission. `kept`, `flagged`, `dropped` and `rejected` count its items by state.
+    """One submission. `kept`, `flagged`, `withheld`, `dropped` and `rejected` count its items by state.
 
     Attributes:
         number: The submission's place in the campaign, from 1.
         unchecked: How many of its items validators accepted without the means to judge them.
         reasons: Why validators rejected it or some of its items.
+        contradicts: "the reference" or "other submissions" if its labels or answers differ from those unusually often.
+        comparison: How many of its items were compared and differ, in words. Empty if there is nothing to compare.
         is_dropped: Whether the sponsor dropped it as a whole.
         was_invited: Whether its contributor was invited to this campaign.
         invite_next: Whether the sponsor's next campaign will invite its contributor.
@@ -45,10 +58,13 @@ class ReviewedSubmission:
     paid_wei: int
     kept: int
     flagged: int
+    withheld: int
     dropped: int
     rejected: int
     unchecked: int
     reasons: str
+    contradicts: Contradicted | None
+    comparison: str
     is_dropped: bool
     was_invited: bool
     invite_next: bool
@@ -60,10 +76,12 @@ class ReviewedItem:
 
     Attributes:
         index: The item's place in the submission, from 0.
-        state: "kept", "flagged", "dropped" or "rejected". Only kept items are in the dataset.
+        state: "kept", "flagged", "withheld", "dropped" or "rejected". Kept and flagged items are in the dataset.
         reason: Why validators rejected it, or "unchecked" if they accepted it without the means to judge it.
         flags: What the advisory checks found, such as "hate speech". They do not read rejected items.
-        row: The cells by column, with a photo as PNG bytes. A stranger wrote them, so print them with `repr`.
+        contradiction: What speaks against its label or answer, if anything.
+        row: The cells by column, with a photo as PNG bytes and a recording as 16 kHz int16 samples. A stranger wrote
+            them, so print them with `repr`.
             None for a rejected item that is sealed or malformed, or whose whole submission was rejected.
     """
 
@@ -71,6 +89,7 @@ class ReviewedItem:
     state: ItemState
     reason: str
     flags: tuple[str, ...]
+    contradiction: str
     row: Row | None
 
 
@@ -78,7 +97,8 @@ class ReviewedItem:
 class _Verdicts:
     """A campaign's flags and decisions at one moment."""
 
-    flags: Mapping[ItemPosition, tuple[str, ...]]
+    moderation: Mapping[ItemPosition, tuple[str, ...]]
+    personal_data: Mapping[ItemPosition, tuple[str, ...]]
     decisions: Mapping[ItemPosition, Decision]
 
     def is_dropped(self, submission: int) -> bool:
@@ -90,9 +110,19 @@ class _Verdicts:
         decision = self.decisions.get(place)
         if self.is_dropped(submission) or decision is Decision.DROP:
             return ItemState.DROPPED
-        if place in self.flags and decision is not Decision.RESTORE:
-            return ItemState.FLAGGED
-        return ItemState.KEPT
+        if decision is Decision.RESTORE:
+            return ItemState.KEPT
+        if place in self.personal_data:
+            return ItemState.WITHHELD
+        return ItemState.FLAGGED if place in self.moderation else ItemState.KEPT
+
+    def flags(self, place: ItemPosition) -> tuple[str, ...]:
+        return self.moderation.get(place, ()) + self.personal_data.get(place, ())
+
+    def left_out(self) -> list[ItemPosition]:
+        """Return the items and the whole submissions that are dropped or withheld, in order."""
+        places = {*self.personal_data, *self.decisions}
+        return sorted(place for place in places if self.decisions.get(place) is not Decision.RESTORE)
 
     def states(self, scored: ScoredSubmission) -> list[ItemState]:
         submission = submission_number(scored.id)
@@ -113,10 +143,14 @@ class Review:
     _ledger: ReviewStore = field(repr=False)
 
     def submissions(self) -> list[ReviewedSubmission]:
-        """Return the submissions, except sealed ones that their contributors have had erased."""
+        """Return the submissions, except those that their contributors have withdrawn."""
         verdicts = _read_verdicts(self._delivery, self._ledger)
         invitees = set(self._ledger.invitees(self._delivery.sponsor))
-        return [self._summarize(scored, verdicts, invitees) for scored in self._all_scored().values()]
+        comparisons = self._ledger.comparisons(self._delivery) or {}
+        return [
+            self._summarize(scored, verdicts, invitees, comparisons.get(number))
+            for number, scored in self._all_scored().items()
+        ]
 
     def items(
         self, submission: int, *, state: str | None = None, start: int = 0, count: int = PAGE_ITEMS
@@ -132,12 +166,14 @@ class Review:
         matching = [index for index, each in enumerate(states) if state in (None, each)]
         contents = self._delivery.read(submission)
         reasons = self._reasons(scored)
+        comparison = (self._ledger.comparisons(self._delivery) or {}).get(submission)
         return [
             ReviewedItem(
                 index=index,
                 state=states[index],
                 reason=reasons.get(index, ""),
-                flags=verdicts.flags.get(ItemPosition(submission, index), ()),
+                flags=verdicts.flags(ItemPosition(submission, index)),
+                contradiction=comparison.notes.get(index, "") if comparison else "",
                 row=self._delivery.decode(contents[index]) if index in contents else None,
             )
             for index in matching[start : start + count]
@@ -148,7 +184,7 @@ class Review:
         self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.DROP)
 
     def restore(self, submission: int, items: Iterable[int] | None = None) -> None:
-        """Put dropped or flagged `items` into the dataset. Without `items`, only undo the drop of the submission."""
+        """Keep flagged, withheld or dropped `items`. Without `items`, only undo the drop of the submission."""
         if items is not None and _read_verdicts(self._delivery, self._ledger).is_dropped(submission):
             raise HydraError(f"all of submission {submission} is dropped", remedy="restore the submission first")
         self._ledger.decide(self._delivery.campaign, self._places(submission, items), Decision.RESTORE)
@@ -196,7 +232,9 @@ class Review:
         names = dict(enumerate(self._delivery.scores.reasons))
         return {index: names.get(code, "").replace("-", " ") for index, code in enumerate(scored.reasons)}
 
-    def _summarize(self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str]) -> ReviewedSubmission:
+    def _summarize(
+        self, scored: ScoredSubmission, verdicts: _Verdicts, invitees: set[str], comparison: SubmissionComparison | None
+    ) -> ReviewedSubmission:
         submission = submission_number(scored.id)
         contributor = parse_address(scored.contributor)
         counts = Counter(verdicts.states(scored))
@@ -206,10 +244,13 @@ class Review:
             paid_wei=scored.amount,
             kept=counts[ItemState.KEPT],
             flagged=counts[ItemState.FLAGGED],
+            withheld=counts[ItemState.WITHHELD],
             dropped=counts[ItemState.DROPPED],
             rejected=counts[ItemState.REJECTED],
             unchecked=len(scored.unchecked),
             reasons=self._delivery.scores.explain(scored),
+            contradicts=comparison.contradicts if comparison else None,
+            comparison=comparison.describe() if comparison else "",
             is_dropped=verdicts.is_dropped(submission),
             was_invited=scored.standing is not Standing.STRANGER,
             invite_next=contributor in invitees,
@@ -217,24 +258,35 @@ class Review:
 
 
 def apply_review(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Counter[str]]:
-    """Return the manifest of the kept items, and how many others were left out for each reason."""
+    """Return the manifest of the kept and the flagged items, and how many others were left out for each reason."""
     verdicts = _read_verdicts(delivery, ledger)
     left_out: Counter[str] = Counter()
     entries = []
     for submission, entry in delivery.entries.items():
         kept = {}
+        flagged = 0
         for index, score in zip(entry.accepted, entry.scores, strict=True):
             match verdicts.state(submission, index):
                 case ItemState.KEPT:
                     kept[index] = score
                 case ItemState.FLAGGED:
-                    left_out[f"flagged as {verdicts.flags[ItemPosition(submission, index)][0]}"] += 1
+                    kept[index] = score
+                    flagged += 1
+                case ItemState.WITHHELD:
+                    left_out[f"withheld as {verdicts.personal_data[ItemPosition(submission, index)][0]}"] += 1
                 case _:
                     left_out["dropped in review"] += 1
         if kept:
-            entries.append(replace(entry, accepted=tuple(kept), scores=tuple(kept.values())))
-    return replace(delivery.manifest, entries=tuple(entries)), left_out
+            entries.append(replace(entry, accepted=tuple(kept), scores=tuple(kept.values()), flagged=flagged))
+    choice = [delivery.manifest.network, delivery.campaign, verdicts.left_out()]
+    selection = hashlib.sha256(msgspec.json.encode(choice)).hexdigest()
+    return replace(delivery.manifest, entries=tuple(entries), selection=selection), left_out
 
 
 def _read_verdicts(delivery: Delivery, ledger: ReviewStore) -> _Verdicts:
-    return _Verdicts(ledger.flags(delivery.campaign), ledger.decisions(delivery.campaign))
+    campaign = delivery.campaign
+    return _Verdicts(
+        moderation=ledger.flags(campaign, Screen.MODERATION),
+        personal_data=ledger.flags(campaign, Screen.PERSONAL_DATA),
+        decisions=ledger.decisions(campaign),
+    )

@@ -16,7 +16,8 @@ from typing import NamedTuple
 import phonenumbers
 from stdnum import luhn
 
-from hydra_node.datasets import headings, unicode
+from hydra_node.datasets import unicode
+from hydra_node.datasets.readers import headings
 
 
 class PersonalData(StrEnum):

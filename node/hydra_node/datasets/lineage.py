@@ -1,0 +1,89 @@
+"""Who gave a dataset's rows, and on what terms.
+
+Whatever derives one dataset from another passes this on. That is how a card can name the consent that was given, and
+how a withdrawn submission is still found in a copy, in a combined dataset or in a later campaign's reference.
+"""
+
+from collections.abc import Container, Iterable, Iterator
+from itertools import groupby, repeat
+from typing import Annotated, Self
+
+import msgspec
+from msgspec import Meta
+
+NO_LICENSE = "none"
+
+
+class DataTerms(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A license and, for a campaign's data, the consent statement that its contributors accepted with it."""
+
+    license: str
+    consent: str = ""
+
+
+class RowOrigin(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The submission from which a row came.
+
+    Attributes:
+        network: The name of the deployment, since every deployment has the same submission IDs.
+        submission: The submission's ID on chain.
+        flagged: How many of the submission's rows had a moderation flag that the sponsor had not reviewed.
+    """
+
+    network: str
+    submission: Annotated[int, Meta(ge=0)]
+    flagged: Annotated[int, Meta(ge=0)] = 0
+
+    @property
+    def campaign(self) -> int:
+        return self.submission >> 32
+
+
+class RowSpan(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A number of consecutive rows with one origin, which is None for rows that no contributor gave."""
+
+    rows: Annotated[int, Meta(ge=0, lt=2**40)]
+    origin: RowOrigin | None
+
+
+class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The `terms` that all apply to a dataset, and the `spans` of its rows in order. Further rows have no origin."""
+
+    terms: tuple[DataTerms, ...] = ()
+    spans: tuple[RowSpan, ...] = ()
+
+    @classmethod
+    def of(cls, terms: Iterable[DataTerms], origins: Iterable[RowOrigin | None]) -> Self:
+        """Return the lineage of rows that have these origins."""
+        spans = [RowSpan(sum(1 for _ in rows), origin) for origin, rows in groupby(origins)]
+        return cls(tuple(dict.fromkeys(terms)), tuple(spans))
+
+    @property
+    def license_name(self) -> str:
+        """The licenses as one expression, such as "CC0-1.0 AND MIT"."""
+        names = list(dict.fromkeys(each.license for each in self.terms))
+        if len(names) == 1:
+            return names[0]
+        return " AND ".join(f"({each})" if " OR " in each else each for each in names)
+
+    @property
+    def origins(self) -> set[RowOrigin]:
+        return {span.origin for span in self.spans if span.origin}
+
+    def row_origins(self) -> Iterator[RowOrigin | None]:
+        """Yield the origin of each row, and then None without end."""
+        for span in self.spans:
+            yield from repeat(span.origin, span.rows)
+        yield from repeat(None)
+
+    def count(self, origins: Container[RowOrigin]) -> int:
+        """Return how many rows have one of these origins."""
+        return sum(span.rows for span in self.spans if span.origin in origins)
+
+    def rows_outside(self, origins: Container[RowOrigin]) -> Iterator[bool]:
+        """Yield for each row whether it has none of these origins."""
+        return (origin not in origins for origin in self.row_origins())
+
+    def without(self, origins: Container[RowOrigin]) -> "Lineage":
+        """Return the lineage of the `rows_outside` these origins."""
+        return Lineage(self.terms, tuple(span for span in self.spans if span.origin not in origins))

@@ -1,0 +1,111 @@
+"""Leave out of a dataset what its contributors have withdrawn since it was made. These functions block.
+
+A CID names fixed rows, so whatever reads a dataset for a new purpose first asks here which CID to read instead.
+"""
+
+from collections.abc import Collection
+from itertools import compress
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from hydra_node.chain.bindings.events import Revoked
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.chain.deployment import chain_name
+from hydra_node.datasets import items, sharded
+from hydra_node.datasets.campaign_manifest import Manifest, Reference, load_reference, save
+from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.datasets.lineage import Lineage, RowOrigin
+from hydra_node.events import Listener, Notice, Topic
+from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.ipfs.kubo.client import IpfsClient
+from hydra_node.system.terminal import pluralize
+
+
+class CurrentDataset(NamedTuple):
+    """A dataset without its withdrawn rows.
+
+    Attributes:
+        cid: The dataset to read.
+        identity: A name for the sponsor's choice of data, which no withdrawal changes. It is what makes two requests
+            equal. With the CID, a contributor could make a sponsor who repeats a request escrow a second reward.
+        origins: The submissions that it holds.
+        is_checked: Whether the chain of each of those could be asked.
+    """
+
+    cid: str
+    identity: str
+    origins: set[RowOrigin]
+    is_checked: bool
+
+
+def network_name(client: ChainClient) -> str:
+    """Return a name of the client's deployment that is the same on every machine, and can name a file."""
+    return f"{chain_name(client.rpc)}-{client.escrow.address}"
+
+
+def find_withdrawn(client: ChainClient, lineage: Lineage, report: Listener) -> set[RowOrigin]:
+    """Return the submissions in a lineage that are revoked on this chain, and say that they are left out."""
+    network = network_name(client)
+    client.history.refresh()
+    revoked = {event.submission_id for event in client.history.find(Revoked)}
+    withdrawn = {each for each in lineage.origins if each.network == network and each.submission in revoked}
+    if withdrawn:
+        rows = lineage.count(withdrawn)
+        text = (
+            f"left out {pluralize(rows, 'item')} of {pluralize(len(withdrawn), 'withdrawn submission')}; "
+            "earlier exports, jobs and models are unchanged"
+        )
+        report(Notice(text, Topic.ITEMS_WITHDRAWN))
+    return withdrawn
+
+
+def apply_withdrawals(ipfs: IpfsClient, cid: Cid, client: ChainClient | None, report: Listener) -> CurrentDataset:
+    """Store a copy of a dataset without its withdrawn rows, if it has any. Sealed data needs no keys for this.
+
+    Args:
+        ipfs: Provides the dataset, and pins the copy.
+        cid: A campaign's dataset, or any other.
+        client: The chain, or None if there is none to ask.
+        report: Receives what was left out, and a warning for rows that could not be checked.
+
+    Raises:
+        InvalidDataError: No row is left.
+    """
+    data = sharded.open_dataset(ipfs, cid)
+    identity = str(cid)
+    if isinstance(data, sharded.CampaignDataset):
+        identity = data.manifest.selection or identity
+    unknown = {each.network for each in data.lineage.origins}
+    withdrawn: set[RowOrigin] = set()
+    if client and unknown:
+        unknown.discard(network_name(client))
+        withdrawn = find_withdrawn(client, data.lineage, report)
+    if unknown:
+        text = f"WARNING: {cid} may hold withdrawn items; to leave them out, connect to the network that collected it"
+        report(Notice(text, Topic.WITHDRAWALS_UNKNOWN))
+    if withdrawn:
+        cid = _copy_without(ipfs, data, withdrawn)
+    return CurrentDataset(str(cid), identity, data.lineage.origins - withdrawn, is_checked=not unknown)
+
+
+def manifest_without(ipfs: IpfsClient, manifest: Manifest, withdrawn: Collection[RowOrigin]) -> Manifest:
+    """Return a campaign's manifest without these submissions, which its reference may hold too."""
+    entries = tuple(entry for entry in manifest.entries if manifest.origin_of(entry) not in withdrawn)
+    reference = manifest.reference
+    if reference and reference.lineage.origins.intersection(withdrawn):
+        examples = load_reference(ipfs, manifest.columns, reference.payload)
+        kept = list(compress(examples, reference.lineage.rows_outside(withdrawn)))
+        lineage = reference.lineage.without(withdrawn)
+        reference = Reference(ipfs.add(items.pack(kept)), len(kept), lineage) if kept else None
+    return replace(manifest, entries=entries, reference=reference)
+
+
+def _copy_without(ipfs: IpfsClient, data: sharded.DatasetReader, withdrawn: Collection[RowOrigin]) -> Cid:
+    if data.lineage.count(withdrawn) >= len(data):
+        raise InvalidDataError(f"every item of the dataset {data.cid} has been withdrawn", remedy="use other data")
+    if isinstance(data, sharded.CampaignDataset):
+        return save(ipfs, manifest_without(ipfs, data.manifest, withdrawn))
+    rows = compress(data, data.lineage.rows_outside(withdrawn))
+    lineage = data.lineage.without(withdrawn)
+    return sharded.write(ipfs, data.columns, rows, license_name=data.license_name, lineage=lineage)

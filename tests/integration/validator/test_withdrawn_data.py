@@ -1,0 +1,102 @@
+"""A sponsor finds an invited cheat in its review, and a contributor withdraws after the campaign has ended."""
+
+import asyncio
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from hydra_node import CampaignRequest, Client, Config, JobRequest, Submission, TrainingOptions
+from hydra_node.p2p.host import Host
+from hydra_node.session.node import WalletNode
+from tests.support.reviews import write_rows
+from tests.support.validator.validators import World, running_world
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
+CONSENT = "For research on lending only."
+LICENSE = "CC-BY-NC-4.0"
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    yield from running_world(tmp_path)
+
+
+def write_table(path: Path, count: int, *, flipped: bool = False) -> Path:
+    random = np.random.default_rng(count)
+    rows = []
+    for label in random.integers(2, size=count).tolist():
+        rows.append(dict(zip("abcd", random.normal(3 * label, size=4), strict=True), label=label ^ flipped))
+    return write_rows(path, rows)
+
+
+def use_and_withdraw(config: Config, flipped: Submission, folder: Path) -> None:
+    told: list[str] = []
+    sponsor = Client(config, on_event=lambda event: told.append(str(event)))
+    before = sponsor.campaign(1).wait()
+    (cheat,) = [each for each in sponsor.campaign(1).review().submissions() if each.contradicts]
+    assert cheat.number == flipped.number % 2**32
+    left = before.export(folder / "before") - cheat.kept
+    copy = sponsor.create_dataset(before)
+    training = TrainingOptions(steps=2)
+    paid = JobRequest(model="mlp", data="campaign:1", training=training, reward=500)
+    following = CampaignRequest(reference="campaign:1", reward=100, window=900)
+    job, campaign = sponsor.create_job(paid), sponsor.create_campaign(following)
+    assert campaign.status().policy.reference_lineage.license_name == LICENSE
+
+    flipped.cancel()
+    for number, data in enumerate([sponsor.campaign(1), before, copy]):
+        assert data.export(folder / f"after-{number}") == left
+    assert sponsor.create_job(paid).number == job.number
+    assert any(f"job {job.number} keeps what was withdrawn" in line for line in told)
+    assert sponsor.create_campaign(following).number == campaign.number
+    assert len(sponsor.campaign(1).review().submissions()) == 1
+
+    local = JobRequest(model="mlp", data=[before.cid, folder / "reference.jsonl"], training=training)
+    told.clear()
+    sponsor.train_locally(local, folder / "model")
+    assert any(f"left out {cheat.kept} items of 1 withdrawn submission" in line for line in told)
+    assert any(f"{before.cid}: {left} row(s)" in line for line in told)
+    sponsor.train_locally(replace(local, model=folder / "model", data=folder / "reference.jsonl"), folder / "continued")
+    for name in ("before", "after-2", "model", "continued"):
+        card = (folder / name / "README.md").read_text()
+        assert LICENSE in card and CONSENT in card
+
+
+async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    def config_of(name: str) -> Config:
+        return Config(
+            home=world.folder / name,
+            password_file=world.folder / name / "password",
+            rpc=world.chain.rpc_url,
+            deployment=world.folder / "deployment.json",
+            bootstrap=[str(host.address)],
+        )
+
+    def submit(name: str, count: int) -> Submission:
+        file = write_table(world.folder / f"{name}.jsonl", count, flipped=name == "eve")
+        return Client(config_of(name)).campaign(1).submit(file, wait=True)
+
+    monkeypatch.setattr(WalletNode, "hand_over", lambda *_: None)  # no background node may outlive the test
+    world.fund("sponsor", "ada", "eve", "validator")
+    request = CampaignRequest(
+        reference=write_table(world.folder / "reference.jsonl", 150),
+        reward=1000,
+        items=400,
+        max_items=100,
+        license_name=LICENSE,
+        consent=CONSENT,
+        invite=[world.client(name).address for name in ("ada", "eve")],
+        window=900,
+    )
+    async with Host.start(world.folder / "peer") as host:
+        async with world.time_warp(contributors=2):
+            await world.validator("validator", str(host.address)).wait_for("staked")
+            campaign = await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
+            _, flipped = await asyncio.gather(
+                asyncio.to_thread(submit, "ada", 40), asyncio.to_thread(submit, "eve", 41)
+            )
+            await asyncio.to_thread(campaign.wait)
+        await asyncio.to_thread(use_and_withdraw, config_of("sponsor"), flipped, world.folder)
