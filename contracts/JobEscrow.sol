@@ -174,12 +174,12 @@ contract JobEscrow is PausableEntry {
         emit JobUpdated(jobId, _jobs[jobId]);
     }
 
-    /// @notice Close a job to new participants. A campaign keeps its schedule, so that contributors can reveal as planned.
+    /// @notice Close a job to new participants. Trainers get a notice period, and a campaign closes at once.
     function giveNotice(uint256 jobId) external onlyController {
         Job storage job_ = _jobs[jobId];
         job_.canceledAt = uint40(block.timestamp);
-        uint40 noticeEnd = job_.canceledAt + job_.noticeSeconds;
-        _schedule(jobId, job_.kind == Kind.Training && noticeEnd < job_.workEnd ? noticeEnd : job_.workEnd);
+        uint40 noticeEnd = job_.canceledAt + (job_.kind == Kind.Training ? job_.noticeSeconds : 0);
+        _schedule(jobId, uint40(Math.min(noticeEnd, job_.workEnd)));
     }
 
     /// @notice End the work now, unless it has already ended.

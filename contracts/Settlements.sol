@@ -172,7 +172,8 @@ contract Settlements {
         if (job.state != State.Active) return false;
         if (block.timestamp >= job.expiry) return true;
         if (round_.stage == Stage.Voting) return voting.isOver(round_.voteId);
-        return block.timestamp >= (round_.stage == Stage.Idle ? job.workEnd : round_.appealEnd);
+        if (round_.stage == Stage.Appealable) return block.timestamp >= round_.appealEnd;
+        return block.timestamp >= job.workEnd && !_registry(job).awaitsInputs(jobId);
     }
 
     /// @notice The earliest time of the next interim round, or the largest uint40 if there is none.

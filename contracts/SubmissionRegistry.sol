@@ -5,6 +5,7 @@ import {IERC20} from "@openzeppelin/contracts/token/ERC20/IERC20.sol";
 import {ECDSA} from "@openzeppelin/contracts/utils/cryptography/ECDSA.sol";
 import {EIP712} from "@openzeppelin/contracts/utils/cryptography/EIP712.sol";
 import {SignatureChecker} from "@openzeppelin/contracts/utils/cryptography/SignatureChecker.sol";
+import {Math} from "@openzeppelin/contracts/utils/math/Math.sol";
 import {Nonces} from "@openzeppelin/contracts/utils/Nonces.sol";
 import {Bounds} from "./base/Bounds.sol";
 import {Controlled} from "./base/Controlled.sol";
@@ -13,14 +14,14 @@ import {IRegistry} from "./interfaces/IRegistry.sol";
 import {Job, JobEscrow, JobTerms, Kind, State} from "./JobEscrow.sol";
 import {Result} from "./Voting.sol";
 
-/// @param revealSeconds The last part of the job's duration. Commitments are accepted before it.
+/// @param price Wei that an ordinary item earns.
 /// @param maxItems Items per submission.
 /// @param maxSubmissions With `maxTotalItems`, bounds the work that validators accept.
 /// @param bond Wei deposited with each submission until its data has proved available.
 /// @param maxTotalItems Items of all submissions together.
-/// @param strangerFee The base of an uninvited submission's fee, in wei. It makes splitting a lot among accounts costly.
+/// @param strangerFee The least fee of an uninvited submission, in wei. It makes splitting a lot among accounts costly.
 struct CampaignTerms {
-    uint32 revealSeconds;
+    uint96 price;
     uint32 maxItems;
     uint16 maxSubmissions;
     uint96 bond;
@@ -30,57 +31,66 @@ struct CampaignTerms {
 }
 
 /// @notice What a contributor commits to.
-/// @param itemCount The most items that it may reveal.
+/// @param itemCount The number of items that it must reveal.
 /// @param invitation The key of the invitation that it uses; zero for a stranger.
-/// @param promisedItems The most items that a stranger lets invitations place ahead of its own.
+/// @param minGuaranteed The commitment reverts unless the budget covers this many of its items.
 /// @param redemption For the first use of a link: its key's EIP-712 signature of `Redeem`.
 struct Lot {
     bytes32 commitment;
     uint32 itemCount;
     address invitation;
-    uint64 promisedItems;
+    uint32 minGuaranteed;
     bytes redemption;
 }
 
 /// @notice A sponsor's word for one contributor. Its key is that contributor's address, or that of a link's secret.
 /// @param holder The only account that may use it; zero while a link is unused.
-/// @param late Whether a stranger had committed before it was made. Its items are then not paid first.
+/// @param maxItems Its holder earns at most the price of this many items, bonuses included.
 struct Invitation {
     address holder;
     uint32 maxItems;
     uint32 usedItems;
-    bool late;
 }
 
-/// @notice What a campaign has taken in. Revoking a submission frees nothing.
-/// @param promisedItems The sum of the caps of the invitations that are paid first.
+/// @notice What a campaign has taken in. `submissions` and `itemCount` bound the validators' work, and never fall.
+/// @param queuedItems The items of all places in the queue.
+/// @param unrevealed The number of submissions in the state Committed.
 struct Intake {
     uint32 submissions;
     uint32 itemCount;
-    uint64 promisedItems;
-    bool hasStranger;
+    uint64 queuedItems;
+    uint32 unrevealed;
 }
 
 enum SubmissionState {
     None,
     Committed,
     Revealed,
-    Revoked
+    Revoked,
+    Expired
 }
 
-/// @param shown Whether it was revealed, and not revoked before the end of the reveal window.
+/// @param shown Whether it was revealed, and not revoked before the campaign closed.
+/// @param revealBy The time from which it can no longer be revealed: one window after its commitment.
 /// @param payer The account that paid the bond; zero once the bond is settled.
+/// @param guaranteedItems How many of its items the budget covers, whatever others do later.
 struct Submission {
     address contributor;
     SubmissionState state;
     bool shown;
     uint32 itemCount;
+    uint40 revealBy;
     address payer;
+    uint32 guaranteedItems;
     bytes32 commitment;
+    address invitation;
 }
 
-/// @title Data submissions by commit and reveal
+/// @title Data submissions by commit and reveal, and the queue for a campaign's budget
 /// @notice A submission's ID is `jobId << 32 | number`, where numbers count from one in commit order.
+/// An invitation takes a place in the queue when it is made, and a stranger when it commits. Validators pay no place
+/// more than the price of its items. Places join only at the end and never grow, so the part of a place that the
+/// budget covers on arrival stays covered.
 contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     using Deposits for IERC20;
 
@@ -89,11 +99,14 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// @dev Its eighth power times any reward fits in 256 bits.
     uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
     uint256 private constant STRANGER_FEE_DIVISOR = 4;
+    uint256 private constant PLACE_FEE_DIVISOR = 10;
     bytes32 private constant COMMIT_TYPEHASH = keccak256(
         "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-        "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+        "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
     );
     bytes32 private constant REDEEM_TYPEHASH = keccak256("Redeem(uint256 jobId,address contributor)");
+    /// @dev It names the commitment, because a reorg can give a submission's ID to another one.
+    bytes32 private constant REVOKE_TYPEHASH = keccak256("Revoke(uint256 jobId,bytes32 commitment)");
 
     IERC20 public immutable token;
     JobEscrow public immutable escrow;
@@ -108,7 +121,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     mapping(uint256 => uint256[]) private _unavailable;
 
     event CampaignOpened(uint256 indexed jobId, CampaignTerms terms);
-    event Invited(uint256 indexed jobId, address indexed invitation, uint32 maxItems, bool isLink, bool late);
+    event Invited(uint256 indexed jobId, address indexed invitation, uint32 maxItems, bool isLink);
     event InvitationRevoked(uint256 indexed jobId, address indexed invitation);
     event Committed(
         uint256 indexed submissionId,
@@ -126,12 +139,11 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         address indexed contributor,
         bytes32 itemsRoot,
         uint32 itemCount,
-        string cid,
-        bytes32 licenseHash,
-        bytes32 consentHash
+        string cid
     );
     /// @param deferred Whether the submission is still scored. Its keys are then kept until the notice after the job's end.
     event Revoked(uint256 indexed submissionId, uint256 indexed jobId, address indexed contributor, bool deferred);
+    event Expired(uint256 indexed submissionId, uint256 indexed jobId);
     /// @param returned Whether the bond was credited to its payer; otherwise it was burned.
     event BondSettled(
         uint256 indexed submissionId, uint256 indexed jobId, address indexed payer, uint256 bond, bool returned
@@ -143,12 +155,12 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     error NotSponsor(uint256 jobId, address caller);
     error NotInvited(uint256 jobId, address contributor);
     error AlreadyInvited(uint256 jobId, address invitation);
-    /// @notice The invitation does not exist, or has been used.
+    /// @notice The invitation does not exist, or a submission uses it.
     error NotRevocable(uint256 jobId, address invitation);
-    error MorePromised(uint256 jobId, uint256 promisedItems);
+    error NotGuaranteed(uint256 itemCount, uint256 guaranteed);
     error SignatureExpired(uint256 deadline);
     error InvalidSignature(address signer);
-    error OutsideRevealWindow(uint256 jobId, uint40 commitEnd, uint40 revealEnd);
+    error RevealTooLate(uint256 submissionId, uint40 revealBy);
     error WrongSubmissionState(uint256 submissionId, SubmissionState state);
     error NotContributor(uint256 submissionId, address caller);
     error CommitmentMismatch(uint256 submissionId);
@@ -170,20 +182,22 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         emit CampaignOpened(jobId, terms_);
     }
 
-    /// @notice Invite contributors as the campaign's sponsor, each for up to `maxItems` items.
+    /// @notice Invite contributors as the campaign's sponsor, each for up to `maxItems` items that the budget covers.
     /// @param isLink Whether the keys belong to links. A link serves the first account that uses it.
     function invite(uint256 jobId, address[] calldata keys, uint32 maxItems, bool isLink) external {
         _requireSponsor(jobId);
-        if (_hasClosed(jobId, escrow.job(jobId))) revert CommitClosed(jobId);
+        Job memory job = escrow.job(jobId);
+        if (_hasClosed(job)) revert CommitClosed(jobId);
         Bounds.check("maxItems", maxItems, 1, _terms[jobId].maxTotalItems);
-        bool late = _intakes[jobId].hasStranger;
+        uint256 itemCount = keys.length * maxItems;
+        uint256 guaranteed = _takePlace(jobId, job, itemCount);
+        if (guaranteed < itemCount) revert NotGuaranteed(itemCount, guaranteed);
         for (uint256 i = 0; i < keys.length; ++i) {
             address key = keys[i];
             Bounds.check("address", uint160(key), 1, type(uint160).max);
             if (_invitations[jobId][key].maxItems != 0) revert AlreadyInvited(jobId, key);
-            _invitations[jobId][key] = Invitation(isLink ? address(0) : key, maxItems, 0, late);
-            if (!late) _intakes[jobId].promisedItems += maxItems;
-            emit Invited(jobId, key, maxItems, isLink, late);
+            _invitations[jobId][key] = Invitation(isLink ? address(0) : key, maxItems, 0);
+            emit Invited(jobId, key, maxItems, isLink);
         }
     }
 
@@ -192,7 +206,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         _requireSponsor(jobId);
         Invitation memory entry = _invitations[jobId][invitation];
         if (entry.maxItems == 0 || entry.usedItems != 0) revert NotRevocable(jobId, invitation);
-        if (!entry.late) _intakes[jobId].promisedItems -= entry.maxItems;
+        _intakes[jobId].queuedItems -= entry.maxItems;
         delete _invitations[jobId][invitation];
         emit InvitationRevoked(jobId, invitation);
     }
@@ -214,44 +228,49 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         bytes calldata signature
     ) external returns (uint256 submissionId) {
         if (block.timestamp > deadline) revert SignatureExpired(deadline);
-        bytes32 hash = _commitHash(jobId, contributor, lot, _useNonce(contributor), deadline);
-        if (!SignatureChecker.isValidSignatureNow(contributor, _hashTypedDataV4(hash), signature)) {
-            revert InvalidSignature(contributor);
-        }
+        _requireSignature(contributor, _commitHash(jobId, contributor, lot, _useNonce(contributor), deadline), signature);
         return _commit(jobId, contributor, lot, maxFee);
     }
 
-    /// @notice Reveal a submission after the commit window, when it can no longer be copied. Anyone with the salt may.
-    function reveal(
-        uint256 submissionId,
-        bytes32 itemsRoot,
-        uint32 itemCount,
-        string calldata cid,
-        bytes32 licenseHash,
-        bytes32 consentHash,
-        bytes32 salt
-    ) external {
+    /// @notice Reveal a submission. Anyone with the salt may.
+    /// @dev Wait until the commitment is final, or a reorg could put a copy ahead of it.
+    function reveal(uint256 submissionId, bytes32 itemsRoot, uint32 itemCount, string calldata cid, bytes32 salt) external {
         Submission storage entry = _submissions[submissionId];
         if (entry.state != SubmissionState.Committed) revert WrongSubmissionState(submissionId, entry.state);
+        if (block.timestamp >= entry.revealBy) revert RevealTooLate(submissionId, entry.revealBy);
+        Bounds.checkCid(cid);
         (uint256 jobId, address contributor) = (submissionId >> 32, entry.contributor);
-        _checkReveal(jobId, cid);
-        Bounds.check("itemCount", itemCount, 1, entry.itemCount);
-        bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, licenseHash, consentHash, salt);
-        if (revealed != entry.commitment) revert CommitmentMismatch(submissionId);
+        bytes32 revealed = commitmentOf(jobId, contributor, itemsRoot, itemCount, cid, salt);
+        if (revealed != entry.commitment || itemCount != entry.itemCount) revert CommitmentMismatch(submissionId);
         (entry.state, entry.shown) = (SubmissionState.Revealed, true);
-        emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid, licenseHash, consentHash);
+        _intakes[jobId].unrevealed -= 1;
+        emit Revealed(submissionId, jobId, contributor, itemsRoot, itemCount, cid);
     }
 
-    /// @notice Revoke a submission. This returns the bond in the commit window, and forfeits it in the reveal window.
+    /// @notice Take the places and bonds of those of these submissions that are overdue. Anyone may call this.
+    function expire(uint256[] calldata submissionIds) external {
+        for (uint256 i = 0; i < submissionIds.length; ++i) {
+            uint256 submissionId = submissionIds[i];
+            Submission storage entry = _submissions[submissionId];
+            if (entry.state != SubmissionState.Committed || block.timestamp < entry.revealBy) continue;
+            emit Expired(submissionId, submissionId >> 32);
+            _forfeit(submissionId, SubmissionState.Expired);
+        }
+    }
+
+    /// @notice Revoke a submission, at any time. Until the campaign closes, this forfeits its place and its bond.
     function revoke(uint256 submissionId) external {
+        if (_submissions[submissionId].contributor != msg.sender) revert NotContributor(submissionId, msg.sender);
+        _revoke(submissionId);
+    }
+
+    /// @notice Revoke a submission for a contributor without ether.
+    /// @param signature The contributor's EIP-712 or ERC-1271 signature of `Revoke`.
+    function revokeFor(uint256 submissionId, bytes calldata signature) external {
         Submission storage entry = _submissions[submissionId];
-        if (entry.contributor != msg.sender) revert NotContributor(submissionId, msg.sender);
-        if (entry.state == SubmissionState.Revoked) revert WrongSubmissionState(submissionId, entry.state);
-        (uint40 commitEnd, uint40 revealEnd) = deadlines(submissionId >> 32);
-        entry.state = SubmissionState.Revoked;
-        if (block.timestamp < revealEnd) entry.shown = false;
-        emit Revoked(submissionId, submissionId >> 32, msg.sender, entry.shown);
-        if (block.timestamp < commitEnd) _settleBond(submissionId, true);
+        bytes32 hash = keccak256(abi.encode(REVOKE_TYPEHASH, submissionId >> 32, entry.commitment));
+        _requireSignature(entry.contributor, hash, signature);
+        _revoke(submissionId);
     }
 
     /// @notice Return or burn a bond after the job has ended. Anyone may call this.
@@ -277,11 +296,16 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         return false;
     }
 
+    /// @inheritdoc IRegistry
+    function awaitsInputs(uint256 jobId) external view returns (bool) {
+        Intake storage taken = _intakes[jobId];
+        return taken.unrevealed != 0 && block.timestamp < _submissions[jobId << 32 | taken.submissions].revealBy;
+    }
+
     /// @notice Revert with OutOfRange unless the deployment admits these terms.
     function checkTerms(JobTerms calldata job, CampaignTerms calldata terms_) public view {
         escrow.checkTerms(job);
-        uint32 minWindow = escrow.limits().minWindow;
-        Bounds.check("revealSeconds", terms_.revealSeconds, minWindow, job.duration - minWindow);
+        Bounds.check("price", terms_.price, 1, job.reward - job.validatorFee);
         Bounds.check("maxItems", terms_.maxItems, 1, MAX_TOTAL_ITEMS);
         Bounds.check("maxTotalItems", terms_.maxTotalItems, terms_.maxItems, MAX_TOTAL_ITEMS);
         Bounds.check("maxSubmissions", terms_.maxSubmissions, MIN_CAPACITY, MAX_CAPACITY);
@@ -293,6 +317,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     /// @notice The fee that submission `number` burns, if it adds `itemCount` items to `earlierItems`.
     /// @dev Using up either the submissions or the items costs more than the reward, even with invitations. The curve for
     /// items is the steeper one, because honest contributors may need half of them: that costs 1/256 of the reward.
+    /// A stranger pays at least a tenth of the budget that its place can hold. Nobody can tell junk from data until the
+    /// vote, so one cheap commitment could otherwise keep everybody else from a guarantee.
     function submissionFee(uint256 jobId, uint256 number, uint256 earlierItems, uint256 itemCount, bool invited)
         public
         view
@@ -302,7 +328,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         if (number > slots) revert CampaignFull(jobId, slots);
         if (earlierItems + itemCount > room) revert TooManyItems(itemCount, room - earlierItems);
         uint256 reward = escrow.job(jobId).reward;
-        fee = invited ? minSubmissionFee : _terms[jobId].strangerFee;
+        uint256 placeFee = Math.min(itemCount * _terms[jobId].price, reward) / PLACE_FEE_DIVISOR;
+        fee = invited ? minSubmissionFee : Math.max(_terms[jobId].strangerFee, placeFee);
         fee += reward * (number ** 4 - (number - 1) ** 4) / slots ** 4;
         fee += reward * ((earlierItems + itemCount) ** 8 - earlierItems ** 8) / room ** 8;
     }
@@ -314,18 +341,10 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         bytes32 itemsRoot,
         uint32 itemCount,
         string calldata cid,
-        bytes32 licenseHash,
-        bytes32 consentHash,
         bytes32 salt
     ) public view returns (bytes32) {
-        bytes32 content = keccak256(abi.encode(itemsRoot, itemCount, keccak256(bytes(cid)), licenseHash, consentHash));
+        bytes32 content = keccak256(abi.encode(itemsRoot, itemCount, keccak256(bytes(cid))));
         return keccak256(abi.encode(block.chainid, address(this), jobId, contributor, content, salt));
-    }
-
-    /// @notice The ends of the commit and reveal windows; upper bounds until the committee has formed.
-    function deadlines(uint256 jobId) public view returns (uint40 commitEnd, uint40 revealEnd) {
-        revealEnd = escrow.job(jobId).workEnd;
-        commitEnd = revealEnd - _terms[jobId].revealSeconds;
     }
 
     function terms(uint256 jobId) external view returns (CampaignTerms memory) {
@@ -345,27 +364,73 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         returns (uint256 submissionId)
     {
         Job memory job = escrow.job(jobId);
-        if (job.state != State.Active || _hasClosed(jobId, job)) revert CommitClosed(jobId);
+        if (job.state != State.Active || _hasClosed(job)) revert CommitClosed(jobId);
         Bounds.check("itemCount", lot.itemCount, 1, _terms[jobId].maxItems);
-        if (lot.invitation == address(0)) _admitStranger(jobId, contributor, lot);
-        else _useInvitation(jobId, contributor, lot);
+        uint32 guaranteed = _admit(jobId, job, contributor, lot);
         uint256 fee = _takeRoom(jobId, lot);
         Bounds.check("submission fee", fee, 0, maxFee);
         submissionId = jobId << 32 | _intakes[jobId].submissions;
-        _submissions[submissionId] =
-            Submission(contributor, SubmissionState.Committed, false, lot.itemCount, msg.sender, lot.commitment);
+        _store(submissionId, contributor, lot, guaranteed, job.window);
         emit Committed(submissionId, jobId, contributor, lot.commitment, msg.sender, fee, lot.itemCount, lot.invitation);
         if (!job.hasWork) escrow.recordWork(jobId);
         escrow.credit(address(0), fee);
         token.deposit(msg.sender, address(escrow), fee + _terms[jobId].bond);
     }
 
-    function _admitStranger(uint256 jobId, address contributor, Lot memory lot) private {
-        if (_terms[jobId].invitedOnly) revert NotInvited(jobId, contributor);
-        Intake storage taken = _intakes[jobId];
-        // Otherwise a sponsor that sees this transaction pending could invite itself ahead of it.
-        if (taken.promisedItems > lot.promisedItems) revert MorePromised(jobId, taken.promisedItems);
-        taken.hasStranger = true;
+    function _store(uint256 submissionId, address contributor, Lot memory lot, uint32 guaranteed, uint32 window) private {
+        _intakes[submissionId >> 32].unrevealed += 1;
+        _submissions[submissionId] = Submission({
+            contributor: contributor,
+            state: SubmissionState.Committed,
+            shown: false,
+            itemCount: lot.itemCount,
+            revealBy: uint40(block.timestamp) + window,
+            payer: msg.sender,
+            guaranteedItems: guaranteed,
+            commitment: lot.commitment,
+            invitation: lot.invitation
+        });
+    }
+
+    function _admit(uint256 jobId, Job memory job, address contributor, Lot memory lot) private returns (uint32 guaranteed) {
+        if (lot.invitation == address(0)) {
+            if (_terms[jobId].invitedOnly) revert NotInvited(jobId, contributor);
+            guaranteed = uint32(_takePlace(jobId, job, lot.itemCount));
+        } else {
+            _useInvitation(jobId, contributor, lot);
+            guaranteed = lot.itemCount;
+        }
+        // Otherwise a sponsor that sees this transaction pending could get ahead of it, and have the data for nothing.
+        if (guaranteed < lot.minGuaranteed) revert NotGuaranteed(lot.minGuaranteed, guaranteed);
+    }
+
+    /// @dev Adds a place at the end of the queue, and returns how many of its items the budget covers.
+    function _takePlace(uint256 jobId, Job memory job, uint256 itemCount) private returns (uint256) {
+        uint256 wanted = (job.reward - job.validatorFee) / _terms[jobId].price;
+        uint256 free = Math.saturatingSub(wanted, _intakes[jobId].queuedItems);
+        _intakes[jobId].queuedItems += uint64(itemCount);
+        return Math.min(itemCount, free);
+    }
+
+    function _revoke(uint256 submissionId) private {
+        (Submission storage entry, uint256 jobId) = (_submissions[submissionId], submissionId >> 32);
+        bool isLive = entry.state == SubmissionState.Committed || entry.state == SubmissionState.Revealed;
+        if (!isLive) revert WrongSubmissionState(submissionId, entry.state);
+        // Once the campaign has closed, a vote may be under way, and its inputs must not change.
+        bool deferred = entry.shown && block.timestamp >= escrow.workEndOf(jobId);
+        emit Revoked(submissionId, jobId, entry.contributor, deferred);
+        if (deferred) entry.state = SubmissionState.Revoked;
+        else _forfeit(submissionId, SubmissionState.Revoked);
+    }
+
+    /// @dev The bond burns even after a reveal, because only the vote could have shown that there was any data.
+    function _forfeit(uint256 submissionId, SubmissionState state) private {
+        (Submission storage entry, uint256 jobId) = (_submissions[submissionId], submissionId >> 32);
+        if (entry.state == SubmissionState.Committed) _intakes[jobId].unrevealed -= 1;
+        (entry.state, entry.shown) = (state, false);
+        if (entry.invitation == address(0)) _intakes[jobId].queuedItems -= entry.itemCount;
+        else _invitations[jobId][entry.invitation].usedItems -= entry.itemCount;
+        if (entry.payer != address(0)) _settleBond(submissionId, false);
     }
 
     function _useInvitation(uint256 jobId, address contributor, Lot memory lot) private {
@@ -393,9 +458,12 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         if (msg.sender != escrow.job(jobId).sponsor) revert NotSponsor(jobId, msg.sender);
     }
 
-    function _hasClosed(uint256 jobId, Job memory job) private view returns (bool) {
-        if (job.kind != Kind.Campaign || job.canceledAt != 0 || job.endedAt != 0) return true;
-        return block.timestamp >= job.workEnd - _terms[jobId].revealSeconds;
+    function _requireSignature(address signer, bytes32 hash, bytes calldata signature) private view {
+        if (!SignatureChecker.isValidSignatureNow(signer, _hashTypedDataV4(hash), signature)) revert InvalidSignature(signer);
+    }
+
+    function _hasClosed(Job memory job) private view returns (bool) {
+        return job.kind != Kind.Campaign || job.endedAt != 0 || block.timestamp >= job.workEnd;
     }
 
     function _commitHash(uint256 jobId, address contributor, Lot calldata lot, uint256 nonce, uint256 deadline)
@@ -403,16 +471,8 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         pure
         returns (bytes32)
     {
-        bytes memory signed = abi.encode(lot.commitment, lot.itemCount, lot.invitation, lot.promisedItems);
+        bytes memory signed = abi.encode(lot.commitment, lot.itemCount, lot.invitation, lot.minGuaranteed);
         return keccak256(bytes.concat(abi.encode(COMMIT_TYPEHASH, jobId, contributor), signed, abi.encode(nonce, deadline)));
-    }
-
-    function _checkReveal(uint256 jobId, string calldata cid) private view {
-        (uint40 commitEnd, uint40 revealEnd) = deadlines(jobId);
-        if (block.timestamp < commitEnd || block.timestamp >= revealEnd) {
-            revert OutsideRevealWindow(jobId, commitEnd, revealEnd);
-        }
-        Bounds.checkCid(cid);
     }
 
     function _settleBond(uint256 submissionId, bool returned) private {

@@ -346,6 +346,11 @@ contract TrainingRegistry is IRegistry, Controlled {
     }
 
     /// @inheritdoc IRegistry
+    function awaitsInputs(uint256) external pure returns (bool) {
+        return false;
+    }
+
+    /// @inheritdoc IRegistry
     function hasLateInputs(uint256 jobId) external view returns (bool) {
         return _dockets[jobId].count > _dockets[jobId].heard;
     }

@@ -30,11 +30,11 @@ hydra-validator run --wallet validator --stake "900 HYDRA" --yes --json > "$out/
 await $! validator staked message
 
 hydra-node campaign create --wallet sponsor --reference "$reference" --title photos --reward "100 HYDRA" \
-    --max-items 500 --commit-seconds 100 --reveal-seconds 45 --yes --json > "$out/logs/sponsor" &
+    --items 500 --max-items 500 --commit-seconds 100 --yes --json > "$out/logs/sponsor" &
 sponsor=$!
 campaign=$(await $sponsor sponsor campaign_created campaign)
 hydra-node job show "$campaign"
-hydra-node data submit --wallet contributor --campaign "$campaign" --file "$contributed" --yes
+hydra-node data submit --wallet contributor --campaign "$campaign" --file "$contributed" --wait --yes
 dataset=$(await $sponsor sponsor dataset cid)
 wait $sponsor
 hydra-node dataset pull "$dataset" --wallet sponsor --out "$out/dataset"

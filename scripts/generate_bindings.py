@@ -38,7 +38,7 @@ FUNCTIONS = {
         "request_withdraw stake stake_of total_weight_at unbond_seconds withdraw"
     ),
     "SubmissionRegistry": (
-        "check_terms commit deadlines intake invite max_bond min_submission_fee nonces open_campaign reveal revoke "
+        "check_terms commit expire intake invite max_bond min_submission_fee nonces open_campaign reveal revoke "
         "revoke_invitation settle_bond submission submission_fee terms"
     ),
     "TrainingRegistry": (
@@ -54,7 +54,7 @@ EVENTS = {
     "JobEscrow": "Claimed Collected JobEnded JobOpened JobUpdated",
     "Settlements": "AppealDecided Appealed FeePaid PayoutSuspended ResultProposed RoundFailed RoundOpened RoundSettled",
     "StakeManager": "Allocated LeaseChanged Released Slashed Staked WeightChanged WithdrawRequested Withdrawn",
-    "SubmissionRegistry": "BondSettled CampaignOpened Committed InvitationRevoked Invited Revealed Revoked",
+    "SubmissionRegistry": "BondSettled CampaignOpened Committed Expired InvitationRevoked Invited Revealed Revoked",
     "TrainingRegistry": (
         "Accused AccuserRewarded BondForfeited Certified PeerAnnounced PeerBound Restarted Seated TrainerBanned "
         "TrainerJoined TrainerLeft TrainingOpened"

@@ -12,6 +12,9 @@ interface IRegistry {
     /// @param closing Whether the round opened after the end of work.
     function applyResult(uint256 jobId, Result calldata result, bool closing) external;
 
+    /// @notice Whether a round must wait after the end of work, because what was registered in time may yet be completed.
+    function awaitsInputs(uint256 jobId) external view returns (bool);
+
     /// @notice Whether anything that needs a judgment was registered after the latest round opened.
     function hasLateInputs(uint256 jobId) external view returns (bool);
 }

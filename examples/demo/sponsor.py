@@ -40,7 +40,6 @@ def main(
         items=600,
         validator_fee=30,
         commit_seconds=PHASE_SECONDS,
-        reveal_seconds=PHASE_SECONDS,
         window=PHASE_SECONDS,
     )
     campaign = client.create_campaign(wanted, wait=True)

@@ -85,7 +85,9 @@ async def collect_data(cluster: Cluster, screen: Screen) -> None:
         await cluster.until(lambda: invitations(cluster.client.history, campaign), "the invitation")
         for name in contributors:
             file = cluster.folder / f"{name}.csv"
-            await cluster.spawn(Node(name), NODE, "data", "submit", f"--campaign={campaign}", f"--file={file}", "--yes")
+            await cluster.spawn(
+                Node(name), NODE, "data", "submit", f"--campaign={campaign}", f"--file={file}", "--wait", "--yes"
+            )
         await cluster.event(SPONSOR, "replicated")
         screen.stage("The cooperative and a credit union submit true records. Two cheats send copies and lies.")
         screen.stage("Validators check every record and vote on the pay. One of them, idler, only copies votes.")

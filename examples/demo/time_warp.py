@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterator
 
-from hydra_node.chain.bindings.events import CampaignOpened, Committed, Revealed
+from hydra_node.chain.bindings.events import CampaignOpened, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
@@ -16,7 +16,7 @@ CONFIRM_SECONDS = 30.0
 class TimeWarp:
     """Advances a local chain's clock to the end of a window once all expected actions have happened.
 
-    `contributors` is the expected number of submission commits and reveals. Votes end early by themselves.
+    `contributors` is the expected number of revealed submissions. Votes end early by themselves.
     """
 
     def __init__(self, client: ChainClient, contributors: int) -> None:
@@ -47,7 +47,5 @@ class TimeWarp:
         for opened in history.find(CampaignOpened):
             number = opened.job_id
             job = job_state(history, number)
-            if job.has_work and len(history.find(Committed, job_id=number)) == self._contributors:
-                yield job.work_end - opened.terms.reveal_seconds
-                if len(history.find(Revealed, job_id=number)) == self._contributors:
-                    yield job.work_end
+            if job.has_work and len(history.find(Revealed, job_id=number)) == self._contributors:
+                yield job.work_end

@@ -78,7 +78,6 @@ class Topic(StrEnum):
     REPLICATED = auto()  # validators hold the data, so its owner may go offline
     # A sponsor
     COLUMN_PUBLISHED = auto()
-    INVITED_LATE = auto()
     ITEMS_FLAGGED = auto()
     ITEMS_LEFT_OUT = auto()
     ITEMS_WITHDRAWN = auto()
@@ -378,9 +377,8 @@ class SubmissionResumed(SubmissionCommitted, frozen=True, tag="resumed"):
 
 
 class RevealDue(Event, frozen=True):
-    """The data must be revealed between these times, or the bond is lost."""
+    """The data must be revealed once its commitment is final and before this time, or the bond is lost."""
 
-    reveal_from_at: int
     reveal_until_at: int
     bond_wei: int
 

@@ -14,6 +14,7 @@ from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.lifecycle import JobEndedError
 from hydra_node.chain.enums import Review, Role
 from hydra_node.datasets.errors import KeyMissingError
+from hydra_node.events import Scored
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p.address import PeerAddress
@@ -25,7 +26,7 @@ from hydra_node.protocol.claims import claim_everything
 from hydra_node.protocol.jobs.rendezvous import discover_peers
 from tests.support.chain.committee import skip_time
 from tests.support.p2p.peers import peer as start_peer
-from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.campaigns import open_campaign
 from tests.support.validator.validators import (
     HYDRA,
     OFFER,
@@ -56,12 +57,13 @@ def profit(world: World, *names: str) -> int:
     return total - len(names) * 10_000 * HYDRA
 
 
-def unpaid(world: World, submission: int) -> int:
-    """Return how much less than the entire budget the only honest contributor has made, after its submission fee."""
+def unpaid(world: World, scored: Scored) -> int:
+    """Return how much less than its items' price the only honest contributor has made, after its submission fee."""
+    assert scored.amount_wei >= 0.85 * scored.items * TERMS.price > 0
     history = world.client("honest").history
     history.refresh()
-    fee = history.find(Committed, submission_id=submission)[0].fee
-    return BUDGET - fee - profit(world, "honest")
+    fee = history.find(Committed, submission_id=scored.submission)[0].fee
+    return scored.amount_wei - fee - profit(world, "honest")
 
 
 async def start(world: World, host: Host, names: list[str], *options: str, attack: str = "") -> list[ValidatorProcess]:
@@ -105,11 +107,9 @@ async def test_hidden_provider_records(world: World, outcome: Outcome, monkeypat
         await enter(world.time_warp(contributors=1))
         campaign = await open_campaign(world, sponsor, sealed=True)
         honest = campaign.submitter(host, "honest")
-        await honest.outcome(submission := await honest.contribute(campaign.data(), wait=False))
+        scored = await honest.outcome(await honest.contribute(campaign.data(), wait=False))
         await claim(world, host, "honest")
-    outcome(
-        "Sybils hide all DHT records", attacker_gain=profit(world, "sponsor"), honest_loss=unpaid(world, submission)
-    )
+    outcome("Sybils hide all DHT records", attacker_gain=profit(world, "sponsor"), honest_loss=unpaid(world, scored))
 
 
 async def test_dead_cids_and_payloads_for_one_validator(
@@ -140,7 +140,7 @@ async def test_dead_cids_and_payloads_for_one_validator(
         submission, _ = await asyncio.gather(
             honest.contribute(campaign.data(), wait=False), campaign.reveal(dead, ahead | partial)
         )
-        await honest.outcome(submission)
+        scored = await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "selective")
     for validator in validators:
         reasons = [event["reason"] for event in validator.events("submission_refused")]
@@ -150,7 +150,7 @@ async def test_dead_cids_and_payloads_for_one_validator(
     outcome(
         "8 dead CIDs ahead of an honest submission",
         attacker_gain=profit(world, "dead"),
-        honest_loss=unpaid(world, submission),
+        honest_loss=unpaid(world, scored),
     )
     outcome(
         "a payload served to part of the committee",
@@ -172,14 +172,14 @@ async def test_dead_cid_does_not_protect_a_false_result(world: World, outcome: O
             honest.contribute(campaign.data(), wait=False), campaign.reveal(dead, ahead)
         )
         await juror.wait_for("appealed")
-        await honest.outcome(submission)
+        scored = await honest.outcome(submission)
         await claim(world, host, "honest", "dead", "liar")
     dead.history.refresh()
     assert dead.history.find(RoundSettled, review=Review.FAULTED) and profit(world, "juror") > 0
     outcome(
         "one dead CID in an appealed campaign with a false result",
         attacker_gain=profit(world, "liar", "dead") - OFFER.validator_fee,
-        honest_loss=unpaid(world, submission),
+        honest_loss=unpaid(world, scored),
     )
 
 
@@ -210,11 +210,11 @@ async def test_small_stake_gets_no_keys_even_as_a_juror(world: World, outcome: O
             await KeyExchange(hostile, spy).obtain(campaign.id, payload, 5, AsyncMock(return_value=b""))
         await eventually(lambda: len(validator.events("committed")) == 2, "the juror's ballot", monitor=validator)
         skip_time(spy, WINDOW)
-        await honest.outcome(submission)
+        scored = await honest.outcome(submission)
         await claim(world, host, "honest")
     assert profit(world, "val") > OFFER.validator_fee
     outcome(
         "1 HYDRA of stake asks for sealed keys",
         attacker_gain=profit(world, "spy"),
-        honest_loss=unpaid(world, submission),
+        honest_loss=unpaid(world, scored),
     )

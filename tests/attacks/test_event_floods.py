@@ -15,7 +15,7 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.projection import projection_of, validator_weights
 from hydra_node.chain.enums import Role
 from hydra_node.p2p.identity import Identity, verify
-from hydra_node.protocol.campaigns.invitations import standings
+from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.jobs import registration, rendezvous
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.seats import candidates, free_stake
@@ -41,8 +41,8 @@ def client() -> Any:
     history.emit(events.Accepted, job_id=JOB, validator="eve", draw=1)
     history.emit(events.TrainerJoined, job_id=JOB, trainer="ann", peer_key=ANN.public_key)
     history.emit(events.Seated, job_id=JOB, trainers=["ann"], taken=[True])
-    terms = SimpleNamespace(max_total_items=900, max_items=90, max_submissions=9, invited_only=False, reveal_seconds=1)
-    history.emit(events.JobUpdated, job_id=CAMPAIGN, job=SimpleNamespace(work_end=9))
+    terms = SimpleNamespace(max_total_items=900, max_items=90, max_submissions=9, invited_only=False, price=1)
+    history.emit(events.JobUpdated, job_id=CAMPAIGN, job=SimpleNamespace(reward=10**6, validator_fee=0))
     history.emit(events.CampaignOpened, job_id=CAMPAIGN, terms=terms)
     return SimpleNamespace(
         history=history,
@@ -66,7 +66,7 @@ def poll(client: Any) -> None:
     rendezvous.validator_peers(client)
     head_of(history, JOB)
     projection_of(history)
-    standings(history, CAMPAIGN)
+    invitations_used(history, CAMPAIGN)
 
 
 def lines_of_poll(client: Any) -> int:
@@ -108,7 +108,7 @@ def change_weight(history: FakeHistory, number: int) -> None:
 
 def invite_and_revoke(history: FakeHistory, number: int) -> None:
     for key in ("ann", f"sybil {number}"):
-        history.emit(events.Invited, job_id=CAMPAIGN, invitation=key, max_items=50, late=False)
+        history.emit(events.Invited, job_id=CAMPAIGN, invitation=key, max_items=50)
     history.emit(events.InvitationRevoked, job_id=CAMPAIGN, invitation="ann")
 
 

@@ -36,8 +36,9 @@ from world import (
 TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
 COMMIT = (
     "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-    "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+    "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
 )
+REVOKE = "Revoke(uint256 jobId,bytes32 commitment)"
 ITEMS = CONTENT[1]
 
 
@@ -59,7 +60,6 @@ def submit(world, job):
     world.send(
         "submission, commit", world.stranger, registry.commit, job, (HASH, ITEMS, ZERO_ADDRESS, ITEMS, b""), HYDRA
     )
-    wait_until(registry.deadlines(job)[0])
     world.send("submission, reveal", world.sponsor, registry.reveal, job << 32 | 1, *CONTENT)
     return job << 32 | 1, job << 32 | 2
 
@@ -71,8 +71,10 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     juror = accounts[6]  # stakes after the draw, which leaves the thieves less than a third of the jury
     world.fund(juror, world.stakes)
     world.stakes.stake(VALIDATOR, 4 * VALIDATOR_STAKE, {"from": juror})
-    submissions = submit(world, job)
+    revealed, unrevealed = submit(world, job)
+    wait_until(world.escrow.job(job)["workEnd"] - HOUR)
     world.stakes.mature(juror, {"from": juror})
+    world.send("submission, expire", world.sponsor, world.submissions.expire, [unrevealed])
     wait_until(world.escrow.job(job)["workEnd"])
     world.advance("open the last round", job)
 
@@ -85,8 +87,10 @@ def test_an_appeal_pays_a_sponsored_contributor_and_slashes_the_committee(world,
     world.vote(job, Result(earned.root, earned.total), [honest, juror], fault=True)
     world.advance("overturn and end the job", job)
     world.claim("claim, first", job, earned, world.contributor)
-    for number in submissions:
-        world.send("submission, settle the bond", world.stranger, world.submissions.settleBond, number)
+    registry = world.submissions
+    world.send("submission, settle the bond", world.stranger, registry.settleBond, revealed)
+    (signature,) = sign([world.contributor], registry, REVOKE, job, registry.submission(revealed)["commitment"])
+    world.send("submission, sponsored revocation", world.sponsor, registry.revokeFor, revealed, signature)
 
     fees = [world.submissions.submissionFee(job, number, (number - 1) * ITEMS, ITEMS, number == 1) for number in (1, 2)]
     assert world.balances(world.contributor, world.sponsor, world.stranger) == [

@@ -17,9 +17,9 @@ SETTLED, REFUNDED = 3, 4
 REWARD, FEE, OPENING_FEE, BOND = 1200 * HYDRA, 72 * HYDRA, 10 * HYDRA, 2 * HYDRA
 VALIDATOR_STAKE, TRAINER_STAKE = 2000 * HYDRA, 100 * HYDRA
 JOB = (HASH, CID, REWARD, FEE, 10 * DAY, HOUR)
-CAMPAIGN = (DAY, 1000, 64, BOND, 64_000, HYDRA // 2, False)
+CAMPAIGN = (HYDRA // 100, 1000, 64, BOND, 64_000, HYDRA // 2, False)
 TRAINING = (HYDRA // 100, TRAINER_STAKE, 100, 3, 3)
-CONTENT = (HASH, 40, CID, HASH, HASH, HASH)  # the arguments of a submission's reveal
+CONTENT = (HASH, 40, CID, HASH)  # the arguments of a submission's reveal
 BALLOT = "((bytes32,uint96,bool,uint256[],string),int64,bool)"
 MOVES = {
     "seat": (2, "(address[])"),

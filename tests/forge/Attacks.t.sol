@@ -464,19 +464,12 @@ contract AttacksTest is Coalition {
         accept(id, CORRUPT, ALL);
         skip(1);
         if (kind == Kind.Training) work(id);
-        else submit(id, WORKER);
+        else show(submit(id, WORKER));
     }
 
     function _begin(Kind kind, address sponsor, uint256 tickets) private {
         _start(kind, sponsor, tickets);
-        _show();
         _baseline();
-    }
-
-    function _show() private {
-        if (!_submitted() || submissions.submission(id << 32 | 1).shown) return;
-        reach(jobOf(id).workEnd - 1);
-        show(id << 32 | 1);
     }
 
     function _submitted() private view returns (bool) {
@@ -524,7 +517,6 @@ contract AttacksTest is Coalition {
     /// @dev Everyone plays the rest of the job honestly, and whoever the final root names claims it.
     function _finish() private {
         if (id == 0) return;
-        _show();
         while (jobOf(id).endedAt == 0) {
             if (roundOf(id).stage == Stage.Voting) decide(id, ALL, _truth());
             else next(id);

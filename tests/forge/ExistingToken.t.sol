@@ -46,7 +46,7 @@ contract ExistingTokenTest is World {
         _coin.setBlocked(WORKER, true);
         by(WORKER);
         submissions.revoke(submission);
-        eq(escrow.owed(WORKER), SUBMISSION_BOND);
+        require(submissions.submission(submission).state == SubmissionState.Revoked);
     }
 
     function test_a_fee_on_transfers_stops_deposits() public {

@@ -83,7 +83,7 @@ contract Handler is Coalition {
         offer.validatorFee = uint96(_between(random, "fee", Math.max(10 ether, offer.reward / 100), offer.reward / 5));
         offer.window = uint32(_between(random, "window", 1 hours, 2 days));
         offer.duration = uint32(_between(random, "duration", 2 hours, 90 days));
-        campaignTerms.revealSeconds = uint32(_between(random, "reveal", 1 hours, offer.duration - 1 hours));
+        campaignTerms.price = uint96(_between(random, "price", 1, 1 ether));
         campaignTerms.bond = uint96(_between(random, "bond", 0, 100 ether));
         trainingTerms.stake = uint96(_between(random, "stake", 10 ether, 100_000 ether));
         uint256 abuse = _pick(random, "abuse", 16);
@@ -312,7 +312,6 @@ contract Handler is Coalition {
         if (job.state == State.Forming) _respond(id);
         else if (round.stage == Stage.Voting) _vote(id, round.voteId, random);
         else if (round.stage == Stage.Appealable) _watch(id, round);
-        else if (job.kind == Kind.Campaign && _records[id].worked) _show(id);
         while (settlements.isDue(id)) _advance(id);
     }
 
@@ -329,12 +328,7 @@ contract Handler is Coalition {
         _workerStake += training.terms(id).stake;
         _bonds += submissions.terms(id).bond;
         if (jobOf(id).kind == Kind.Training) work(id);
-        else submit(id, WORKER);
-    }
-
-    function _show(uint256 id) private {
-        (uint40 commitEnd,) = submissions.deadlines(id);
-        if (block.timestamp >= commitEnd && !submissions.submission(id << 32 | 1).shown) show(id << 32 | 1);
+        else show(submit(id, WORKER));
     }
 
     function _vote(uint256 id, uint256 voteId, uint256 random) private {

@@ -31,7 +31,7 @@ contract InvitationsTest is World {
         _invite(WORKER, true);
         fails(SubmissionRegistry.NotSponsor.selector, STRANGER);
         submissions.revokeInvitation(id, WORKER);
-        skip(DURATION - WINDOW);
+        skip(DURATION);
         fails(SubmissionRegistry.CommitClosed.selector);
         _invite(STRANGER, false);
     }
@@ -41,11 +41,13 @@ contract InvitationsTest is World {
         fails(SubmissionRegistry.NotInvited.selector);
         _commit(STRANGER, 1, WORKER, "");
         uint256 first = _commit(WORKER, 20, WORKER, "");
-        by(WORKER);
-        submissions.revoke(first);
         fails(SubmissionRegistry.TooManyItems.selector);
         _commit(WORKER, 11, WORKER, "");
         _commit(WORKER, 10, WORKER, "");
+        by(WORKER);
+        submissions.revoke(first);
+        _commit(WORKER, 20, WORKER, "");
+        eq(submissions.intake(id).queuedItems, CAP);
     }
 
     function test_a_link_can_be_neither_stolen_nor_replayed() public {
@@ -67,7 +69,7 @@ contract InvitationsTest is World {
         (address key, bytes memory redemption) = (person(LINK), _redeem(WORKER));
         _invite(key, true);
         _revoke(key);
-        eq(submissions.intake(id).promisedItems, 0);
+        eq(submissions.intake(id).queuedItems, 0);
         fails(SubmissionRegistry.NotInvited.selector);
         _commit(WORKER, 1, key, redemption);
         _invite(WORKER, false);
@@ -79,14 +81,23 @@ contract InvitationsTest is World {
     }
 
     function test_a_sponsor_cannot_get_ahead_of_a_stranger() public {
+        campaignTerms.price = PAY / 50;
+        id = openCampaign();
         _invite(SPONSOR, false);
-        fails(SubmissionRegistry.MorePromised.selector);
-        submit(id, STRANGER);
-        _commit(STRANGER, 1, address(0), "");
-        _invite(WORKER, false);
-        eq(submissions.intake(id).promisedItems, CAP);
-        _revoke(WORKER);
-        eq(submissions.intake(id).promisedItems, CAP);
+        fails(SubmissionRegistry.NotGuaranteed.selector);
+        _commit(STRANGER, 21, address(0), "");
+        _revoke(SPONSOR);
+        eq(submissions.submission(_commit(STRANGER, 21, address(0), "")).guaranteedItems, 21);
+        fails(SubmissionRegistry.NotGuaranteed.selector);
+        _invite(SPONSOR, false);
+    }
+
+    function test_holding_the_whole_budget_costs_a_tenth_of_it() public {
+        campaignTerms.price = PAY / 50;
+        id = openCampaign();
+        _commit(STRANGER, 50, address(0), "");
+        require(FUNDS - balance(STRANGER) - SUBMISSION_BOND >= PAY / 10);
+        eq(submissions.submission(submit(id, WORKER)).guaranteedItems, 0);
     }
 
     function test_a_campaign_can_refuse_strangers() public {
@@ -135,7 +146,7 @@ contract InvitationsTest is World {
 
     function _commit(address who, uint32 items, address key, bytes memory redemption) private returns (uint256) {
         by(who);
-        return submissions.commit(id, Lot(SALT, items, key, type(uint64).max, redemption), FUNDS);
+        return submissions.commit(id, Lot(SALT, items, key, items, redemption), FUNDS);
     }
 
     function _only(address key) private pure returns (address[] memory keys) {

@@ -15,26 +15,71 @@ contract SubmissionRegistryTest is World {
 
     function test_bounds_of_terms() public {
         eq(submissions.terms(ID).maxSubmissions, 300);
-        submissions.checkTerms(offer, CampaignTerms(DURATION - WINDOW, 1, 4096, 100 ether, 1, 0.1 ether, false));
-        _invalid(WINDOW - 1, 1, 64, 0);
-        _invalid(DURATION - WINDOW + 1, 1, 64, 0);
-        _invalid(WINDOW, 0, 64, 0);
-        _invalid(WINDOW, 1, 63, 0);
-        _invalid(WINDOW, 1, 4097, 0);
-        _invalid(WINDOW, 1, 64, 100 ether + 1);
+        submissions.checkTerms(offer, CampaignTerms(PAY, 1, 4096, 100 ether, 1, 0.1 ether, false));
+        _invalid(0, 1, 64, 0);
+        _invalid(PAY + 1, 1, 64, 0);
+        _invalid(1, 0, 64, 0);
+        _invalid(1, 1, 63, 0);
+        _invalid(1, 1, 4097, 0);
+        _invalid(1, 1, 64, 100 ether + 1);
     }
 
     function test_commitments_need_an_open_campaign() public {
         _closed(open(Kind.Campaign, SPONSOR));
         _closed(openTraining());
-        _reachReveal();
+        reach(jobOf(ID).workEnd);
         _closed(ID);
     }
 
-    function test_cancellation_closes_commitments_and_keeps_the_schedule() public {
+    function test_cancellation_closes_at_once_but_waits_for_reveals() public {
         cancel(ID, SPONSOR);
         _closed(ID);
-        eq(jobOf(ID).workEnd, jobOf(ID).startedAt + DURATION);
+        skip(WINDOW - 1);
+        require(!settlements.isDue(ID));
+        show(FIRST);
+        advance(ID);
+        require(roundOf(ID).stage == Stage.Voting);
+    }
+
+    function test_a_missing_reveal_delays_the_round_by_one_window_at_most() public {
+        cancel(ID, SPONSOR);
+        skip(WINDOW);
+        advance(ID);
+        fails(SubmissionRegistry.RevealTooLate.selector);
+        show(FIRST);
+    }
+
+    function test_a_commitment_without_data_loses_its_place_and_its_bond() public {
+        uint256[] memory ids = new uint256[](4);
+        (ids[0], ids[1], ids[2], ids[3]) = (FIRST, FIRST, submit(ID, WORKER), submit(ID, WORKER));
+        uint256 burned = escrow.burned();
+        show(ids[2]);
+        _revoke(ids[3], WORKER);
+        skip(WINDOW - 1);
+        submissions.expire(ids);
+        eq(submissions.intake(ID).queuedItems, 2);
+        skip(1);
+        submissions.expire(ids);
+        eq(submissions.intake(ID).queuedItems, 1);
+        eq(submissions.intake(ID).unrevealed, 0);
+        eq(escrow.burned() - burned, 2 * SUBMISSION_BOND);
+        fails(SubmissionRegistry.WrongSubmissionState.selector);
+        _revoke(FIRST, WORKER);
+    }
+
+    function test_a_signature_revokes_long_after_the_end() public {
+        _relay(99, block.timestamp);
+        skip(1000 days);
+        advance(ID);
+        submissions.settleBond(FIRST + 1);
+        uint256 burned = escrow.burned();
+        bytes[3] memory signed = [_revocation(98, ID), _revocation(99, ID + 1), _revocation(99, ID)];
+        for (uint256 i = 0; i < 3; ++i) {
+            if (i < 2) fails(SubmissionRegistry.InvalidSignature.selector);
+            submissions.revokeFor(FIRST + 1, signed[i]);
+        }
+        require(submissions.submission(FIRST + 1).state == SubmissionState.Revoked);
+        eq(escrow.burned(), burned);
     }
 
     function test_fees() public {
@@ -54,29 +99,27 @@ contract SubmissionRegistryTest is World {
         _relay(99, deadline);
         fails(SubmissionRegistry.InvalidSignature.selector);
         _relay(99, deadline);
-        _revoke(FIRST + 1, person(99));
-        eq(balance(STRANGER), FUNDS - submissions.submissionFee(ID, 2, 1, 1, false));
+        eq(balance(STRANGER), FUNDS - SUBMISSION_BOND - submissions.submissionFee(ID, 2, 1, 1, false));
     }
 
     function test_invalid_reveals() public {
-        bytes32 commitment = submissions.commitmentOf(ID, WORKER, SALT, 1, CID, SALT, SALT, SALT);
+        bytes32 commitment = submissions.commitmentOf(ID, WORKER, SALT, 1, CID, SALT);
         require(submissions.submission(FIRST).commitment == commitment);
         by(STRANGER);
         submissions.commit(ID, lotOf(commitmentBy(ID, WORKER)), FUNDS);
-        fails(SubmissionRegistry.OutsideRevealWindow.selector);
-        show(FIRST);
-        _reachReveal();
         fails(SubmissionRegistry.CommitmentMismatch.selector);
         show(FIRST + 1);
-        for (uint256 i = 0; i < 3; ++i) {
-            outOfRange();
-            submissions.reveal(FIRST, SALT, [0, 2, 1][i], i == 2 ? "" : CID, SALT, SALT, SALT);
-        }
+        outOfRange();
+        submissions.reveal(FIRST, SALT, 1, "", SALT);
+        by(WORKER);
+        uint256 padded = submissions.commit(ID, Lot(commitment, 2, address(0), 0, ""), FUNDS);
+        fails(SubmissionRegistry.CommitmentMismatch.selector);
+        show(padded);
         show(FIRST);
         fails(SubmissionRegistry.WrongSubmissionState.selector);
         show(FIRST);
         skip(WINDOW);
-        fails(SubmissionRegistry.OutsideRevealWindow.selector);
+        fails(SubmissionRegistry.RevealTooLate.selector);
         show(FIRST + 1);
     }
 
@@ -92,7 +135,6 @@ contract SubmissionRegistryTest is World {
         for (uint256 i = 1; i < 258; ++i) {
             submit(ID, WORKER);
         }
-        _reachReveal();
         for (uint256 i = 1; i < 258; ++i) {
             show(FIRST + i);
         }
@@ -106,15 +148,15 @@ contract SubmissionRegistryTest is World {
         fails(SubmissionRegistry.BondNotDue.selector);
         submissions.settleBond(FIRST);
         next(ID);
-        require(!_returned(0) && !_returned(2) && !_returned(257));
+        require(!_returned(0) && !_returned(257));
         require(_returned(1) && _returned(3) && _returned(256));
         eq(unowed() - escrow.ledger(1).total, 252 * SUBMISSION_BOND);
         fails(SubmissionRegistry.BondNotDue.selector);
         submissions.settleBond(FIRST + 1);
     }
 
-    function _invalid(uint32 revealSeconds, uint32 items, uint16 capacity, uint96 bond) private {
-        campaignTerms = CampaignTerms(revealSeconds, items, capacity, bond, 1, 0.1 ether, false);
+    function _invalid(uint96 price, uint32 items, uint16 capacity, uint96 bond) private {
+        campaignTerms = CampaignTerms(price, items, capacity, bond, 1, 0.1 ether, false);
         outOfRange();
         open(Kind.Campaign, SPONSOR);
     }
@@ -124,16 +166,15 @@ contract SubmissionRegistryTest is World {
         submit(id, WORKER);
     }
 
-    function _reachReveal() private {
-        (uint40 commitEnd,) = submissions.deadlines(ID);
-        eq(commitEnd, jobOf(ID).workEnd - WINDOW);
-        reach(commitEnd);
+    function _revocation(uint256 signer, uint256 id) private view returns (bytes memory) {
+        bytes32 hash = keccak256(abi.encode(keccak256("Revoke(uint256 jobId,bytes32 commitment)"), id, SALT));
+        return signature(signer, "Hydra submissions", address(submissions), hash);
     }
 
     function _relay(uint256 signer, uint256 deadline) private {
         bytes32 hash = keccak256(
             "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-            "uint64 promisedItems,uint256 nonce,uint256 deadline)"
+            "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
         );
         hash = keccak256(abi.encode(hash, ID, person(99), SALT, 1, address(0), 0, 0, deadline));
         bytes memory signed = signature(signer, "Hydra submissions", address(submissions), hash);

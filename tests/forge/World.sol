@@ -67,7 +67,7 @@ abstract contract World {
     uint256 internal validators;
     address[] internal namedTrainers;
     JobTerms internal offer = JobTerms("spec", CID, REWARD, FEE, DURATION, WINDOW);
-    CampaignTerms internal campaignTerms = CampaignTerms(WINDOW, 1000, 64, SUBMISSION_BOND, 64_000, 0.1 ether, false);
+    CampaignTerms internal campaignTerms = CampaignTerms(1 ether, 1000, 64, SUBMISSION_BOND, 64_000, 0.1 ether, false);
     TrainingTerms internal trainingTerms = TrainingTerms(0.01 ether, TRAINER_STAKE, 100, 1, 64);
 
     /// @notice Six equal validators, so that every draw gives each three tickets and any four are a quorum.
@@ -244,7 +244,7 @@ abstract contract World {
     }
 
     function commitmentBy(uint256 id, address who) internal view returns (bytes32) {
-        bytes32 content = keccak256(abi.encode(SALT, 1, keccak256(bytes(CID)), SALT, SALT));
+        bytes32 content = keccak256(abi.encode(SALT, 1, keccak256(bytes(CID))));
         return keccak256(abi.encode(block.chainid, submissions, id, who, content, SALT));
     }
 
@@ -258,7 +258,7 @@ abstract contract World {
     }
 
     function show(uint256 submissionId) internal {
-        submissions.reveal(submissionId, SALT, 1, CID, SALT, SALT, SALT);
+        submissions.reveal(submissionId, SALT, 1, CID, SALT);
     }
 
     function peerKey(address who) internal pure returns (bytes32) {

@@ -74,7 +74,7 @@ def campaign(home: Path, hydra: Command, committee_member: ChainClient, tmp_path
         "--reward",
         "100 HYDRA",
     )
-    arguments += ("--request-id", tmp_path.name, "--reveal-seconds", "3600")
+    arguments += ("--request-id", tmp_path.name, "--window", "600")
     with started(home, *arguments, "--commit-seconds", "900", "--scale", "16", "--title", TITLE) as sponsor:
         number = until(sponsor.stdout, "campaign_created")[-1]["campaign"]
         form_committee(committee_member, number)

@@ -78,7 +78,7 @@ def test_a_sponsor_creates_verifies_and_exports_a_job(join: Join, tmp_path: Path
 def test_a_contributor_is_paid(linux: Path, join: Join, tmp_path: Path) -> None:
     contributor = join("python-base")
     campaign = ("campaign", "create", "--title", "手書きの数字", "--reward", "100", "--no-wait", "--yes")
-    phases = ("--commit-seconds", "90", "--reveal-seconds", "60")
+    phases = ("--commit-seconds", "90")
     created = run_in(linux, *campaign, *phases, "--reference", save(tmp_path / "reference.npz", 0, 400), timeout=300)
     assert created.returncode == 0, created.stderr
 

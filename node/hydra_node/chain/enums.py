@@ -35,6 +35,7 @@ class SubmissionState(IntEnum):
     COMMITTED = 1
     REVEALED = 2
     REVOKED = 3
+    EXPIRED = 4
 
 
 class Stage(IntEnum):

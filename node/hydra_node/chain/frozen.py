@@ -43,7 +43,7 @@ EVENTS = frozenset(
         *("RoundSettled", "TrainingOpened", "VoteOpened", "VoteRescheduled"),
         # A wallet's part in a job
         *("Accepted", "Accused", "Appealed", "BallotCommitted", "BondSettled", "Claimed", "Collected", "Committed"),
-        *("Revealed", "Revoked", "TrainerJoined", "TrainerLeft"),
+        *("Expired", "Revealed", "Revoked", "TrainerJoined", "TrainerLeft"),
         # The peers that have the documents of rewards
         *("PeerAnnounced", "PeerBound"),
     }

@@ -11,6 +11,7 @@ from hydra_node.datasets.readers.frames import InMemoryData, to_frame
 from hydra_node.errors import InvalidOptionError
 from hydra_node.events import Listener
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
+from hydra_node.protocol.campaigns.queue import expire_overdue
 from hydra_node.roles.contributor import workflow
 from hydra_node.roles.contributor.prompts import DEFAULT_COUNT, save_prompts
 from hydra_node.roles.participant.campaign_status import CampaignStatus, campaign_status
@@ -42,19 +43,21 @@ class Campaign(Escrowed[Dataset]):
         *,
         columns: ReadOptions | None = None,
         invitation: str = "",
+        beyond_budget: bool = False,
         wait: bool = False,
     ) -> Submission:
         """Submit data from this client's wallet, which accepts the license and the consent statement, and pays a bond.
 
-        This returns once the chain holds a commitment to the data. A background node reveals it when the commit phase
-        ends, serves it and claims the reward, so the computer must stay on: otherwise the bond is lost. Submitting the
-        same data again resumes its submission.
+        This returns once a quorum of validators holds the data, and the computer may then go offline. While it is on, a
+        background node claims the reward; otherwise `Client.claim` does. Submitting the same data again resumes.
 
         Args:
             data: A file, folder, DataFrame or `datasets.Dataset` with items like the campaign's reference.
             columns: Which of its columns are which, if their names differ from the reference's.
             invitation: A link from the sponsor. An invitation of this wallet's address applies by itself.
-            wait: Whether to do all of that in this process, and return only once the data is scored.
+            beyond_budget: Whether to submit even if the budget does not cover all items. The others are paid and kept
+                only as far as earlier contributors leave something.
+            wait: Whether to return only once the data is scored and paid.
 
         Raises:
             InvalidDataError: An item does not fit the campaign. Nothing has been paid.
@@ -63,7 +66,9 @@ class Campaign(Escrowed[Dataset]):
             raise InvalidOptionError("data is empty", expected="the name of a file or a folder")
         source = Path(data) if isinstance(data, str | PathLike) else to_frame(data)
         reading = columns or ReadOptions()
-        number = workflow.submit(self._session, self.number, source, reading, invitation=invitation, wait=wait)
+        number = workflow.submit(
+            self._session, self.number, source, reading, invitation=invitation, beyond_budget=beyond_budget, wait=wait
+        )
         return Submission(self._session, number)
 
     def invite(
@@ -71,22 +76,32 @@ class Campaign(Escrowed[Dataset]):
     ) -> CampaignInvitation:
         """Vouch for a contributor, as the campaign's sponsor.
 
-        What it submits from now on earns bonuses and pays the lowest fee. It is also paid first, unless a stranger has
-        already committed.
+        The price of its items is set aside for it, and is the most that it earns, bonuses included. It may submit them
+        in several parts, down to a single item, for the lowest fee.
 
         Args:
             address: The contributor's address, or a local wallet's name. Without one, the result has a secret `link`
                 for the first account that uses it.
-            max_items: The most items that it covers. Default: one full submission.
+            max_items: The most items that it covers. Default: a thirtieth of the wanted items.
             gateway: The URL of the page that a link opens. Without it, append the link to any gateway's URL.
 
         Raises:
-            HydraError: The campaign has closed or is somebody else's, or the address already has an invitation.
+            HydraError: The campaign has closed or is somebody else's, its budget does not cover the items, or the
+                address already has an invitation.
         """
         return inviting.invite_one(self._session, self.number, address, max_items, gateway)
 
+    def invite_group(self, count: int, *, max_items: int | None = None, gateway: str = "") -> list[CampaignInvitation]:
+        """Make a link for each of `count` people, up to 100, as `invite` does.
+
+        By default they share equally what the budget still covers. If the campaign admits strangers, one more such
+        share is left for those.
+        """
+        return inviting.invite_group(self._session, self.number, count, max_items, gateway)
+
     def revoke_invitation(self, key: str) -> None:
         """Revoke the invitation with this key or for this address. Raises HydraError if it has been used."""
+        expire_overdue(self._session.signer, self.number)
         self._session.signer.submissions.revoke_invitation(self.number, self._session.address_of(key))
 
     def status(self) -> CampaignStatus:

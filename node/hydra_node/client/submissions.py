@@ -24,8 +24,8 @@ class Submission(Handle[Scored]):
     def cancel(self) -> None:
         """Revoke the submission, delete its keys and stop serving it. This cannot erase copies that others have.
 
-        In the commit phase, the bond returns, and in the reveal phase it is lost. After that, the data is still scored
-        and delivered, and others delete their keys one notice period after the campaign ends.
+        Until the campaign closes, this forfeits the pay and the bond. After that, you keep both, and others delete
+        their keys one notice period after the campaign ends. Later jobs and exports always leave the items out.
         """
         workflow.revoke(self._session, self.number)
 

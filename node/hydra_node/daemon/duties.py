@@ -46,7 +46,7 @@ MAX_FAILURES = 12  # about an hour of attempts, after which a duty no longer kee
 MAX_CONCURRENCY = 4  # for ended jobs, whose documents may have no provider
 SWEEP_SECONDS = 60.0
 DEVNET_GRACE_SECONDS = 30.0
-HEAD_START = 1 / 3  # of a reveal window, in which an attending process reveals alone, so that gas is not paid twice
+HEAD_START = 1 / 3  # of a window, in which an attending process reveals alone, so that gas is not paid twice
 
 
 class Involvement(StrEnum):

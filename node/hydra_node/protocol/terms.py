@@ -15,8 +15,6 @@ DEFAULT_FEE_PERCENT = 5
 USUAL_STAKE_MULTIPLE = 100
 BONDS_PER_STAKE = 50
 MIN_DEFAULT_WINDOW = 300
-MAX_DEFAULT_REVEAL = 3600
-_COMMIT_TO_REVEAL = 10
 BOND_DIVISOR = 4  # an accusation's bond is the trainer stake divided by this, as in TrainingRegistry
 STRANGER_FEE_DIVISOR = 4  # SubmissionRegistry admits a base fee of up to the reward divided by this
 # The options that set the terms, by the names under which the contracts refuse them.
@@ -82,11 +80,6 @@ def default_window(client: ChainClient, needed: float) -> int:
     return math.ceil(max(needed, ample, limits.min_window))
 
 
-def default_reveal_seconds(client: ChainClient, commit_seconds: int) -> int:
-    """Return the default reveal phase. The longer contributors have waited, the longer their nodes get to return."""
-    return default_window(client, min(commit_seconds // _COMMIT_TO_REVEAL, MAX_DEFAULT_REVEAL))
-
-
 def finality_seconds(client: ChainClient) -> int:
     """Return how long the latest final block took to become final."""
     eth = client.rpc.w3.eth
@@ -108,27 +101,14 @@ def committee_collateral(client: ChainClient, reward: int) -> int:
 
 def check_campaign(client: ChainClient, offer: Offer, terms: CampaignTerms) -> None:
     """Raise InvalidTermsError or HydraError if the terms are invalid."""
-    _check_phases(client, offer.duration - terms.reveal_seconds, terms.reveal_seconds)
-    _check(client, offer, lambda job: client.submissions.check_terms(job, terms))
-
-
-def _check_phases(client: ChainClient, commit_seconds: int, reveal_seconds: int) -> None:
-    """Check a campaign's phases. The contracts know only their sum and the second, so they blame the wrong one."""
     limits = client.escrow.limits()
-    for phase, seconds in (("commit", commit_seconds), ("reveal", reveal_seconds)):
-        if seconds < limits.min_window:
-            raise InvalidTermsError(
-                f"a {phase} phase of {seconds} s is too short for this deployment",
-                expected=f"at least {limits.min_window} s",
-                remedy=f"raise --{phase}-seconds",
-            )
-    duration = commit_seconds + reveal_seconds
-    if duration > limits.max_duration:
+    if not limits.min_window <= offer.duration <= limits.max_duration:
         raise InvalidTermsError(
-            f"a duration of {duration} s is too long for this deployment",
-            expected=f"at most {limits.max_duration} s",
-            remedy="lower --commit-seconds or --reveal-seconds",
+            f"a campaign cannot be open for {offer.duration} s on this deployment",
+            expected=f"{limits.min_window} to {limits.max_duration} s",
+            remedy="change --commit-seconds",
         )
+    _check(client, offer, lambda job: client.submissions.check_terms(job, terms))
 
 
 def check_training(client: ChainClient, offer: Offer, terms: TrainingTerms, samples: int) -> None:

@@ -79,7 +79,7 @@ async def contribute(scene: Scene) -> int:
 
 
 def test_see_a_scored_campaign(scene: Scene) -> None:
-    assert scene.background.run(contribute(scene), 300) > 900 * HYDRA
+    assert scene.background.run(contribute(scene), 300) > 50 * HYDRA
     page = scene.open()
     page.on("dialog", lambda _: pytest.fail("a script in a name was run"))
     page.locator("#campaigns").get_by_role("link", name=TITLE).click()

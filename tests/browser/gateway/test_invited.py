@@ -95,7 +95,7 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
         phone_browser() as browser,
     ):
         link = new_link(1, gateway.url)
-        (invitation,) = invite(sponsor, 1, [key_of(link, 1).address], quiet, max_items=13, is_link=True)
+        (invitation,) = invite(sponsor, 1, [key_of(link, 1).address], max_items=13, is_link=True)
         requests: list[Request] = []
         phone = new_phone(browser)
         phone.on("request", lambda request: requests.append(request))  # noqa: PLW0108  Playwright takes no built-in

@@ -90,16 +90,12 @@ def test_default_terms_suit_a_faucets_tokens_and_a_default_validator(client: Cha
 
 
 def test_refused_terms_name_the_option_to_change(client: ChainClient) -> None:
-    for commit, reveal, advice in (
-        (100, 300, "at least 300 s; raise --commit-seconds"),
-        (300, 100, "at least 300 s; raise --reveal-seconds"),
-        (10**7, 300, "lower --commit-seconds"),
-    ):
-        with pytest.raises(InvalidTermsError, match=advice):
+    for seconds in (100, 10**7):
+        with pytest.raises(InvalidTermsError, match="300 to 2592000 s; change --commit-seconds"):
             check_campaign(
                 client,
-                Offer(USDC, USDC // 20, commit + reveal, 300),
-                CampaignTerms(reveal, 20, 64, 0, 1280, USDC // 100, invited_only=False),
+                Offer(USDC, USDC // 20, seconds, 300),
+                CampaignTerms(1, 20, 64, 0, 1280, USDC // 100, invited_only=False),
             )
     actions.stake(client, Role.VALIDATOR, 2 * USDC)
     skip_time(client, client.stakes.maturity_seconds() + 1)

@@ -81,10 +81,9 @@ async def test_funds_come_out_of_an_older_network(network: Computers, monkeypatc
         job = actions.open_job(validator, JOB, CAMPAIGN)
         form_committee(validator, job)
         rendezvous.announce(validator, host.identity, host.address)
-        revealed = (bytes(32), 10, "bafy", bytes(32), bytes(32))
+        revealed = (bytes(32), 10, "bafy")
         commitment = commitment_of(before, job, wallet.address, revealed, bytes(32))
         submission = actions.commit_submission(before, job, stranger_lot(commitment))
-        skip_time(validator, JOB.duration - CAMPAIGN.reveal_seconds)
         before.submissions.reveal(submission, *revealed, bytes(32))
         tree = RewardTree(job, [Reward(wallet.address.lower(), 5 * HYDRA, bytes(32))])
         published: Any = {"leaves": tree.leaves(), "unknown to later releases": 1}

@@ -8,16 +8,16 @@ import os
 import signal
 import subprocess
 from pathlib import Path
-from unittest.mock import ANY
 
 import pytest
 
+from hydra_node import Client, Config, events
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.rpc.client import Rpc
-from hydra_node.chain.rpc.clock import chain_time, format_timestamp, wait_until
+from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.devnet import network_file
 from tests.support.chain.history import wait_for_event
-from tests.support.commands import TITLE, Command, client_of, run_in, save, started, until
+from tests.support.commands import PASSWORD, TITLE, Command, client_of, run_in, save, started, until
 
 pytestmark = pytest.mark.slow
 
@@ -36,73 +36,66 @@ def test_campaign_list_shows_titles(hydra: Command) -> None:
     assert TITLE in hydra("job", "list").stdout
 
 
-def test_interrupt_before_reveal_exits_promptly_and_resumes(
-    home: Path, hydra: Command, campaign: str, tmp_path: Path
-) -> None:
+def commit_and_crash(home: Path, campaign: str, file: str) -> events.RevealDue:
+    """Stop between the commitment and the reveal, which on a local chain follow each other at once."""
+    seen: list[events.RevealDue] = []
+
+    def crash(event: events.Event) -> None:
+        if isinstance(event, events.RevealDue) and not seen:
+            seen.append(event)
+            raise ZeroDivisionError
+
+    client = Client(Config(home=home, wallet="me"), password=PASSWORD, on_event=crash)
+    with pytest.raises(ZeroDivisionError):
+        client.campaign(int(campaign)).submit(file, wait=True)
+    return seen[0]
+
+
+def test_an_interrupted_submission_resumes(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
     data = save(tmp_path / "data.npz", 100, 150)
-    command = ("data", "submit", "--campaign", campaign, "--file", data)
-    with started(home, *command) as contributor:
-        due = until(contributor.stdout, "reveal_due")[-1]
-        submission = due["submission"]
-        assert due["bond_wei"] == 2 * 10**18 and due["reveal_until_at"] == due["reveal_from_at"] + 3600
-        with started(home, *command) as second:
-            assert until(second.stdout, "resumed")[-1]["submission"] == submission
-        contributor.send_signal(signal.SIGINT)
-        assert contributor.wait(15) == 130
-        assert until(contributor.stdout, "interrupted")[-1] == {**due, "event": "interrupted", "message": ANY}
-        assert contributor.stderr is not None
-        first, *_, last = contributor.stderr.read().splitlines()
-        assert first == f"read 50 row(s) from {data}"
-        assert last.startswith("the pay is expected"), "the interruption prints no error"
+    due = commit_and_crash(home, campaign, data)
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
-    assert [(item["state"], item["reveal_until_at"]) for item in listed] == [("committed", due["reveal_until_at"])]
-    with started(home, *command) as contributor:
-        assert until(contributor.stdout, "resumed")[-1]["submission"] == submission
-        contributor.kill()
-    advance_time(home, due["reveal_from_at"])
-    with started(home, *command, "--no-wait") as contributor:
-        events = until(contributor.stdout, "in_background")
-        assert [event["event"] for event in events] == ["resumed", "reveal_due", "revealed", "in_background"]
-        assert contributor.wait(30) == 0
+    assert [(item["state"], item["reveal_until_at"]) for item in listed] == [("committed", due.reveal_until_at)]
+    with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
+        told = until(contributor.stdout, "revealed")
+        assert [event["event"] for event in told] == ["resumed", "reveal_due", "revealed"]
+        with pytest.raises(subprocess.TimeoutExpired):  # the committee has no node, so nobody holds the data
+            contributor.wait(3)
+        contributor.send_signal(signal.SIGINT)
+        assert "unless validators can fetch" in until(contributor.stdout, "interrupted")[-1]["message"]
+        assert contributor.wait(60) == 130
     assert hydra("volunteer", "stop").returncode == 0
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
-    assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(submission, "revealed", 50)]
+    assert [(item["submission"], item["state"], item["items"]) for item in listed] == [(due.submission, "revealed", 50)]
 
 
 @pytest.mark.smoke
-def test_node_reveals_for_a_killed_command(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
-    data = save(tmp_path / "killed.npz", 300, 350)
-    with started(home, "data", "submit", "--campaign", campaign, "--file", data) as contributor:
-        due = until(contributor.stdout, "reveal_due")[-1]
-    advance_time(home, due["reveal_from_at"])
+def test_node_reveals_for_a_crashed_command(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
+    due = commit_and_crash(home, campaign, save(tmp_path / "killed.npz", 300, 350))
     node = hydra("volunteer", "start", "--no-train", "--wallet", "me")
     assert node.returncode == 0
     try:
         assert "see: hydra-node volunteer status --wallet me" in node.stdout
         history = client_of(home, "me").history
         asyncio.run(
-            wait_for_event(history, lambda it: it.find(Revealed, submission_id=due["submission"]), "the reveal", 60)
+            wait_for_event(history, lambda it: it.find(Revealed, submission_id=due.submission), "the reveal", 60)
         )
     finally:
         assert hydra("volunteer", "stop").returncode == 0
 
 
-def test_missed_reveal_reports_forfeited_bond_without_resubmitting(
-    home: Path, hydra: Command, campaign: str, tmp_path: Path
-) -> None:
-    command = ("data", "submit", "--campaign", campaign, "--file", save(tmp_path / "late.npz", 200, 250))
-    with started(home, *command) as contributor:
-        due = until(contributor.stdout, "reveal_due")[-1]
-        contributor.send_signal(signal.SIGINT)
-        assert contributor.wait(15) == 130
-    advance_time(home, due["reveal_until_at"])
-    late = hydra(*command)
-    assert late.returncode == 2 and "Submit" not in late.stdout
-    ended = f"the reveal window for submission {due['submission']} closed at {format_timestamp(due['reveal_until_at'])}"
-    assert late.stderr.strip() == f"hydra-node: {ended}: the bond of 2 HYDRA is lost"
+def test_a_missed_reveal_frees_its_place(home: Path, hydra: Command, campaign: str, tmp_path: Path) -> None:
+    late, other = save(tmp_path / "late.npz", 200, 280), save(tmp_path / "other.npz", 280, 310)
+    command = ("data", "submit", "--campaign", campaign, "--file")
+    due = commit_and_crash(home, campaign, late)
+    assert "covers 20 more items, not 30" in hydra(*command, other).stderr
+    advance_time(home, due.reveal_until_at)
+    with started(home, *command, late) as contributor:
+        until(contributor.stdout, "revealed")
     listed = json.loads(hydra("data", "status", "--json").stdout)["items"]
-    assert [item["state"] for item in listed if item["submission"] == due["submission"]] == ["missed"]
-    new = hydra(*command[:-1], save(tmp_path / "later.npz", 250, 300))
+    assert [item["state"] for item in listed if item["campaign"] == int(campaign)] == ["missed", "revealed"]
+    assert "is closed" in hydra("job", "cancel", campaign, "--wallet", "sponsor", "--yes").stdout
+    new = hydra(*command, other)
     assert "no longer accepts data" in new.stderr and "Submit" not in new.stdout
 
 
@@ -137,6 +130,8 @@ def test_a_link_is_made_used_and_listed(home: Path, hydra: Command, campaign: st
     assert "no unused invitation" in hydra(*invite, made["key"], "--revoke").stderr
     assert client_of(home, "sponsor").address in hydra(*invite, "sponsor").stdout
     assert "revoked" in hydra(*invite, "sponsor", "--revoke").stdout
+    group = [json.loads(line) for line in hydra(*invite, "--count", "4", "--json").stdout.splitlines()]
+    assert [each["max_items"] for each in group] == [10] * 4, "strangers keep a fifth share of the 50 free items"
     shown = hydra("job", "show", campaign).stdout
     for expected in (made["key"], "items wanted: 100", "items submitted: 30", "pay expected: ", "8 x 8"):
         assert expected in shown

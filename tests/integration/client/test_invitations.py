@@ -58,17 +58,21 @@ async def test_validators_agree_on_invited_and_uninvited_lots(world: World) -> N
         reference = save(world.folder / "reference.npz", 0, 300)
         request = CampaignRequest(
             reference=reference,
-            reward=100,
+            reward=200,
             columns=ReadOptions(scale=16),
-            items=95,
+            items=190,
             max_items=60,
             invite=[partner.address],
         )
         campaign = await asyncio.to_thread(sponsor.create_campaign, request)
         async with asyncio.TaskGroup() as group:
-            group.create_task(submit(stranger, 300, 60))
+            group.create_task(submit(stranger, 300, 40))
             await committed(1)
+            with pytest.raises(HydraError, match="covers 55 more items, not 56"):
+                campaign.invite(max_items=56)
             link = campaign.invite(max_items=40).link
+            with pytest.raises(HydraError, match="covers 15 more items, not 16"):
+                await submit(stranger, 600, 16)
             revoked = campaign.invite()
             campaign.revoke_invitation(revoked.key)
             with pytest.raises(HydraError, match="was revoked"):
@@ -79,27 +83,29 @@ async def test_validators_agree_on_invited_and_uninvited_lots(world: World) -> N
             await committed(2)
             with pytest.raises(HydraError, match="used by another account"):
                 await submit(partner, 500, 40, link)
-            group.create_task(submit(partner, 500, 60))
+            group.create_task(submit(partner, 500, 1))
         history.refresh()
         first, second = (each.ballot.result for each in history.find(BallotRevealed))
         scores = await asyncio.to_thread(download_scores, host.ipfs, first.evidence_cid)
         status = await asyncio.to_thread(campaign.status)
 
     assert first == second
-    assert (status.items_wanted, status.items_submitted, status.items_promised) == (95, 160, 60)
+    assert (status.items_wanted, status.items_submitted, status.items_free) == (190, 81, 15)
     assert [(each.contributor, each.room) for each in status.invitations] == [
-        (partner.address, 0),
+        (partner.address, 94),
         (latecomer.address, 0),
     ]
     assert [each.fee // HYDRA for each in history.find(Committed)] == [FEE_ITEMS, 0, 0]
     told = "\n".join(map(str, heard))
-    for news in ("1 HYDRA an item", "60 items are promised", "are not paid first", "the pay is expected within"):
+    for news in ("1 HYDRA an item", "40 HYDRA is set aside", "the pay is expected within"):
         assert news in told
     assert link[-64:] not in told
     assert [each.standing for each in scores.submissions] == [
         Standing.STRANGER,
-        Standing.INVITED_LATE,
+        Standing.INVITED,
         Standing.INVITED,
     ]
-    uninvited, late, invited = (each.amount / len(each.accepted) for each in scores.submissions)
-    assert invited > 1.3 * max(uninvited, late), "the reward is short, and only a timely invitation is paid first"
+    uninvited, full, single = (each.amount / HYDRA for each in scores.submissions)
+    assert 34 <= uninvited <= 40
+    assert 34 <= full <= 40, "an invitation's amount includes its bonuses"
+    assert single > 0.5

@@ -18,7 +18,7 @@ from hydra_node.session.node import WalletNode
 from hydra_node.session.registry import Rank, find_daemon, processes, register
 from hydra_node.system import supervisor
 from tests.support.chain.committee import CAMPAIGN, JOB, skip_time
-from tests.support.commands import PASSWORD, Command, save
+from tests.support.commands import PASSWORD, Command, save, started, until
 from tests.support.hosting import hosted
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -113,7 +113,8 @@ def test_data_is_still_revealed_and_its_bond_returns(
 ) -> None:
     ada = funded(home, "ada")
     submit = ("data", "submit", "--wallet", "ada", "--campaign", campaign, "--file", save(tmp_path / "a.npz", 100, 120))
-    assert hydra(*submit, "--no-wait", "--yes", timeout=300).returncode == 0
+    with started(home, *submit) as contributor:  # it would wait for ever, since the committee has no node
+        until(contributor.stdout, "committed")
     ada.volunteer.start(stake=100)
     ada.volunteer.start_at_login()
 
@@ -122,8 +123,6 @@ def test_data_is_still_revealed_and_its_bond_returns(
     enrollment = Enrollment.load(home)
     assert enrollment and not enrollment.trains and ada.volunteer.status().starts_at_login
 
-    commit_end, _ = committee_member.submissions.deadlines(int(campaign))
-    skip_time(committee_member, commit_end - chain_time(committee_member.rpc))
     assert supervisor.poll(lambda: ada.submissions()[0].state == "revealed", 120)
 
     before = ada.balance().tokens_wei

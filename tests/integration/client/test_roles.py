@@ -17,7 +17,6 @@ from sklearn.datasets import load_digits
 import hydra_validator
 from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import chain_time
 from hydra_node.daemon import background
 from hydra_node.p2p.node.peer import PeerNode
 from hydra_node.protocol.jobs import rendezvous
@@ -25,7 +24,6 @@ from hydra_node.roles.sponsor.campaigns import names
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_validator.events import ValidatorStarted
-from tests.support.chain.committee import skip_time
 from tests.support.commands import PASSWORD, save
 from tests.support.p2p.peers import until
 from tests.support.paths import ROOT
@@ -135,16 +133,15 @@ def test_one_script_plays_every_role(homes: list[Path], tmp_path: Path) -> None:
             columns=ReadOptions(label="target"),
             reward=100,
             commit_seconds=60,
-            reveal_seconds=15,
         )
         campaign = sponsor.create_campaign(wanted)
         assert sponsor.create_campaign(wanted).number == campaign.number and len(questions) == 1
         number = ada.campaign(campaign.number).submit(table[300:500]).number
         assert ada.campaign(campaign.number).submit(tmp_path / "mine.csv").number == number
-        assert ada.submission(number).status().state == "committed"
+        assert ada.submission(number).status().state == "revealed"
         with pytest.raises(TimeoutError):
             campaign.wait(timeout=1)
-        rows = campaign.export(tmp_path / "bought.parquet")  # only the background node can have revealed it
+        rows = campaign.export(tmp_path / "bought.parquet")
         score = ada.submission(number).wait()
         accepted = rows - len((tmp_path / "clean.csv").read_text().splitlines()[1:])
         assert score.accepted == accepted > 150 and ada.balance().tokens_wei > 1000 * HYDRA
@@ -218,15 +215,13 @@ def test_no_bond_is_left_without_its_reveal(homes: list[Path], tmp_path: Path) -
     ben = funded(homes[0], "ben", on_event=fail_after_the_commitment)
     with hydra_validator.run(vera, stake=900) as validating:
         next(event for event in validating.watch() if event.kind == "staked")
-        wanted = CampaignRequest(reference=files[0], reward=100, commit_seconds=3600, reveal_seconds=30)
+        wanted = CampaignRequest(reference=files[0], reward=100, items=300)
         number = sponsor.create_campaign(wanted).number
         first, second = (ada.campaign(number).submit(file) for file in files[1:3])
         with pytest.raises(ZeroDivisionError):
             ben.campaign(number).submit(files[3])
-        for event in first.watch():
-            if isinstance(event, events.RevealDue):
-                chain = ada.session.reader
-                skip_time(chain, event.reveal_from_at - chain_time(chain.rpc))
+        sponsor.campaign(number).cancel()
+        first.wait()
     assert [each.state for each in (first.status(), second.status(), *ben.submissions())] == ["settled"] * 3
 
 

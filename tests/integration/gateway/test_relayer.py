@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 
 import pytest
 
-from hydra_node.chain.bindings.events import Committed, Revealed
+from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
@@ -20,6 +21,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import LEAST_ROOM
 from hydra_node.protocol.campaigns.policy import FEE_ITEMS
+from hydra_node.roles.contributor.admission import revoke_authorization
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
 from tests.support.browser import sponsored
@@ -27,7 +29,7 @@ from tests.support.chain.committee import form_committee, skip_time
 from tests.support.items import raw_item
 from tests.support.validator.campaigns import commit_for
 from tests.support.validator.sponsor import Sponsor
-from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, eventually, quiet, running_world
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, eventually, quiet, running_world
 
 pytestmark = pytest.mark.slow
 AMPLE = Cost(1000 * HYDRA, 10**19, 2**30)
@@ -83,19 +85,20 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         requests = [asyncio.to_thread(accept, relayer, each, number) for number, each in enumerate(drafts, 1)]
         refusals = [each for each in await asyncio.gather(*requests, return_exceptions=True) if each]
         assert 0 < len(refusals) < 10 and all("token budget" in str(each) for each in refusals)
-        await scene.reach(relayer, "committed")
+        await scene.reach(relayer, "revealed")
     spent = before - client.token.balance_of(client.address)
     assert 0 < spent <= budget.tokens // 4
     async with Relayer(scene.host, client, budget._replace(tokens=4 * spent)).running() as relayer:
         await scene.opened(relayer)
         with pytest.raises(RelayRefusedError, match="token budget"):
             await asyncio.to_thread(scene.draft, relayer, 20)
-        skip_time(client, WINDOW)
-        await scene.reach(relayer, "revealed")
+        skip_time(client, OFFER.duration)
+        await eventually(lambda: not relayer.open_campaigns(), "the close")
         with pytest.raises(RelayRefusedError, match="not accepting"):
             await asyncio.to_thread(scene.draft, relayer, 20)
 
         # Without a result, the data is deleted a day after the campaign's end.
+        first = next(iter(relayer.submissions.values()))
         cids = {Cid.parse(each.cid) for each in relayer.submissions.values()}
         assert cids <= scene.host.store.pins()
         skip_time(client, 365 * DAY_SECONDS)
@@ -104,6 +107,30 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         skip_time(client, 2 * DAY_SECONDS)
         await eventually(lambda: not relayer.submissions, "the deletion", 60)
         assert not any(map(scene.host.store.has, cids))
+
+        # The contributor can still revoke, without a record and without gas.
+        owner = next(each for each in map(phone, range(1, 13)) if each.address == first.account)
+        message = revoke_authorization(client, scene.campaign, first.commitment)
+        revoke = partial(asyncio.to_thread, relayer.revoke, scene.campaign, first.account, first.commitment)
+        with pytest.raises(RelayRefusedError, match="signature is not"):
+            await revoke(phone(20).sign_typed_data(message))
+        for _ in range(2):
+            await revoke(owner.sign_typed_data(message))
+        assert [(each.contributor, each.deferred) for each in client.history.find(Revoked)] == [(first.account, True)]
+
+
+async def test_a_revoked_submission_is_erased_and_may_be_sent_again(scene: Scene) -> None:
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+        draft = scene.draft(relayer, 1)
+        await asyncio.to_thread(accept, relayer, draft, 1)
+        await scene.reach(relayer, "revealed")
+        sent = draft.submission
+        signature = phone(1).sign_typed_data(revoke_authorization(scene.client, scene.campaign, sent.commitment))
+        await asyncio.to_thread(relayer.revoke, scene.campaign, sent.account, sent.commitment, signature)
+        await scene.reach(relayer, "revoked")
+        await eventually(lambda: not scene.host.store.has(Cid.parse(sent.cid)), "the erasure", 60)
+        await asyncio.to_thread(accept, relayer, scene.draft(relayer, 1), 1)
 
 
 async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
@@ -142,7 +169,6 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         with pytest.raises(RelayRefusedError, match="out of date"):
             accept(relayer, second, signer=1)
-        skip_time(scene.client, WINDOW)
         await scene.reach(relayer, "revealed")
 
 
@@ -159,7 +185,6 @@ async def test_a_decoy_commitment_does_not_cost_the_gateway_its_bond(scene: Scen
         decoy = attacker.submissions.commit(scene.campaign, draft.submission.lot, 10 * HYDRA).event(Committed)
     own = commit_for(scene.client, scene.campaign, attacker.address, draft.submission.lot, signature)
     attacker.submissions.revoke(decoy.submission_id)
-    skip_time(attacker, WINDOW)
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.reach(relayer, "revealed")
     assert scene.client.history.find(Revealed, submission_id=own)
@@ -184,6 +209,6 @@ async def test_the_default_budget_serves_a_default_campaign_but_does_not_fill_it
         await scene.opened(relayer)
         for number in range(1, 6):
             await asyncio.to_thread(submit, number, 20)
-        await scene.reach(relayer, "committed")
+        await scene.reach(relayer, "revealed")
         with pytest.raises(RelayRefusedError, match="no more fees"):
             await asyncio.to_thread(submit, 6, 60)

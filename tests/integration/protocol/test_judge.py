@@ -31,7 +31,7 @@ from hydra_validator.committee.judge import Opinion, ProposedResult, Services, U
 from hydra_validator.scoring.report import verify
 from tests.support.chain.committee import decide, form_committee, skip_time, stranger_lot
 from tests.support.training.pretrained import save_model
-from tests.support.validator.campaigns import BUDGET, SALT, commit_for, open_campaign
+from tests.support.validator.campaigns import HONEST_PRICES, SALT, commit_for, open_campaign
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.tiny_models import TEXTS, random_items
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, quiet, running_world
@@ -39,6 +39,7 @@ from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, Worl
 pytestmark = pytest.mark.slow
 
 CHALLENGER = "0x" + "c" * 40
+PRICE = 5 * HYDRA  # at which one submission is worth an appeal
 NEVER = 2**40
 LONG_DIGEST_CID = "bafkreii" + "a" * 53
 
@@ -68,9 +69,8 @@ async def open_round(world: World, services: Services, *cids: str) -> tuple[Camp
     data = campaign.data()
     valid = await asyncio.to_thread(services.host.ipfs.add, data.payload)
     committed = await campaign.commit(client, [data.reveal_args(cid) for cid in (str(valid), *cids)])
-    skip_time(client, WINDOW)
     await campaign.reveal(client, committed)
-    skip_time(client, WINDOW)
+    skip_time(client, OFFER.duration)
     lifecycle.advance(client, campaign.id)
     client.history.refresh()
     return CampaignJudge(services, campaign.id), client.history.find(RoundOpened)[0], valid
@@ -83,7 +83,7 @@ async def test_an_invalid_cid_is_the_fault_of_its_author(world: World) -> None:
         assert held[0] == 0b11
         inputs = VoteInputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(inputs, None)).result
-        assert result.total == BUDGET
+        assert result.total >= HONEST_PRICES * TERMS.price
         for cid in (LONG_DIGEST_CID, "", "\0é"):
             proposal = ProposedResult(inputs, replace(result, evidence_cid=cid), CHALLENGER)
             assert await judge.check(proposal, NEVER) is Opinion.FALSE
@@ -120,9 +120,9 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
             )
             with pytest.raises(UnsuitableJobError, match=reason):
                 await assess(services, job)
-        job = await campaign.sponsor.open_campaign(campaign.policy, OFFER, replace(TERMS, max_items=20))
+        job = await campaign.sponsor.open_campaign(campaign.policy, OFFER, replace(TERMS, max_items=20, price=1))
         shown = await replace(campaign, id=job).submitter(services.host, "val").policy()
-        assert shown.max_items == 20, "a larger submission could not be revealed, and would lose its bond"
+        assert (shown.max_items, shown.price_wei) == (20, 1), "the terms on chain prevail"
         services.host.store.read_quota = lambda: 10**6
         with pytest.raises(UnsuitableJobError, match="disk"):
             await assess(services, campaign.id)
@@ -131,17 +131,16 @@ async def test_campaigns_that_could_not_be_scored_are_declined(world: World) -> 
 async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World) -> None:
     async with validator(world) as services:
         host, client, phone, sponsor = services.host, services.watch.client, Wallet.create(), world.client("sponsor")
-        campaign = await open_campaign(world, host)
+        campaign = await open_campaign(world, host, price_wei=PRICE)
         form_committee(client, campaign.id)
         dead, data = await campaign.commit(client, campaign.dead(1)), campaign.data()
         revealed = data.reveal_args(str(await asyncio.to_thread(host.ipfs.add, data.payload)))
         commitment = commitment_of(sponsor, campaign.id, phone.address, revealed, SALT)
-        lot = stranger_lot(commitment, TERMS.max_items)
+        lot = stranger_lot(commitment, data.item_count)
         signature = phone.sign_typed_data(commit_authorization(sponsor, campaign.id, phone.address, lot))
         submission = commit_for(sponsor, campaign.id, phone.address, lot, signature)
-        skip_time(client, WINDOW)
         await asyncio.gather(campaign.reveal(sponsor, {submission: revealed}), campaign.reveal(client, dead))
-        skip_time(client, WINDOW)
+        skip_time(client, OFFER.duration)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
         (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
@@ -151,7 +150,8 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
 
         assert await judge.holdings(opened, NEVER) == (0b10).to_bytes(8, "little")
         ballot = await judge.ballot(honest := inputs(0b10, 0b10), None)
-        assert (ballot.result.total, ballot.result.penalties) == (BUDGET, [0b01])
+        total = ballot.result.total
+        assert total >= HONEST_PRICES * PRICE and ballot.result.penalties == [0b01]
         again = await judge.ballot(inputs(0b10, 0b10, 0b01), ProposedResult(honest, ballot.result, CHALLENGER))
         assert again.result == ballot.result and again.witness != ballot.witness and not again.fault
 
@@ -167,7 +167,7 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
             assert await judge.check(proposal, NEVER) is check
             jury = await judge.ballot(honest, proposal)
             document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(jury.result.evidence_cid))
-            paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, jury.result.root, BUDGET).leaves}
+            paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, jury.result.root, total).leaves}
             assert (jury.fault, paid.get(CHALLENGER, 0)) == (fault, reimbursed)
 
         decide(client, campaign.id, ballot.result)
@@ -175,26 +175,27 @@ async def test_wallet_without_funds_is_paid_and_cannot_be_censored(world: World)
         settle_bonds(sponsor, submission_id=submission)
         tree = await reward_tree(sponsor, host.ipfs, campaign.id)
         assert tree is not None
-        assert claim(sponsor, tree, phone.address) == BUDGET
-    assert client.token.balance_of(phone.address) == BUDGET
+        assert claim(sponsor, tree, phone.address) == total
+    assert client.token.balance_of(phone.address) == total
     actions.collect(sponsor)
-    costs = OFFER.reward + client.escrow.opening_fee(OFFER.reward) + client.history.find(Committed)[1].fee
+    costs = (
+        total + OFFER.validator_fee + client.escrow.opening_fee(OFFER.reward) + client.history.find(Committed)[1].fee
+    )
     assert sponsor.token.balance_of(sponsor.address) == 10_000 * HYDRA - costs, "the bond came back"
 
 
 async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(world: World) -> None:
     async with validator(world) as services:
         host, client = services.host, services.watch.client
-        campaign = await open_campaign(world, host)
+        campaign = await open_campaign(world, host, price_wei=PRICE)
         form_committee(client, campaign.id)
         data = campaign.data()
         cids = (
             unixfs.import_stream(io.BytesIO(data.payload), host.store.put, raw_leaves=raw).cid for raw in (True, False)
         )
         committed = await campaign.commit(client, [data.reveal_args(str(cid)) for cid in cids])
-        skip_time(client, WINDOW)
         await campaign.reveal(client, committed)
-        skip_time(client, WINDOW)
+        skip_time(client, OFFER.duration)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
         (opened,), judge = client.history.find(RoundOpened), CampaignJudge(services, campaign.id)
@@ -202,7 +203,7 @@ async def test_withholding_a_copy_of_ones_own_data_costs_the_challenger_nothing(
         proposal = ProposedResult(second, (await judge.ballot(second, None)).result, CHALLENGER)
         result = (await judge.ballot(both, proposal)).result
         document = await asyncio.to_thread(host.ipfs.get_node, Cid.parse(result.evidence_cid))
-        paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, result.root, BUDGET).leaves}
+        paid = {leaf.account: int(leaf.cumulative) for leaf in verify(document, result.root, result.total).leaves}
         assert (await judge.check(proposal, NEVER), paid.get(CHALLENGER)) == (Opinion.CENSORED, OFFER.validator_fee)
 
 

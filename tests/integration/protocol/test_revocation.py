@@ -22,7 +22,7 @@ def world(tmp_path: Path) -> Iterator[World]:
     yield from running_world(tmp_path, block_time=0)
 
 
-async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: World) -> None:
+async def test_other_submissions_keep_their_keys_and_data(world: World) -> None:
     world.fund("sponsor", "contributor")
     client = world.client("contributor")
     secrets, events = SecretStore(world.folder / "secrets"), []
@@ -35,7 +35,7 @@ async def test_other_unrevealed_submissions_keep_their_keys_and_data(world: Worl
         async with Host.start(host.directory) as node:
             submitter = Submitter(node, client, secrets, campaign.id, lambda event: events.append(event.fields()))
             task = asyncio.create_task(submitter.contribute(campaign.data(name), wait=False))
-            await eventually(lambda: events or task.done(), "the commitment")
+            await eventually(lambda: len(events) == 3 or task.done(), "the reveal")
             task.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await task

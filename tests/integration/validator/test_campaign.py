@@ -100,7 +100,8 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         scores = {entry.id: [bool(b) for b in entry.buckets] for entry in report.submissions}
         assert sum(scores[submissions[0]]) >= 0.9 * 120
         assert sum(scores[submissions[1]]) <= 0.05 * 40
-        assert await claim_job(world.client("honest"), host.ipfs, campaign) == OFFER.reward - OFFER.validator_fee
+        paid = await claim_job(world.client("honest"), host.ipfs, campaign)
+        assert paid == report.of(submissions[0]).amount >= 0.85 * 120 * opened.policy.price_wei
 
         fees = {event.account: event.amount for event in history.find(FeePaid)}
         share = OFFER.validator_fee // 3

@@ -28,11 +28,11 @@ from tests.support.items import raw_item
 from tests.support.sandbox import CONFIG_BOMB, sabotage
 from tests.support.training.pretrained import save_model
 from tests.support.validator.audited_job import FEE, RATE, AuditedJob, audited_job
-from tests.support.validator.campaigns import BUDGET, open_campaign
+from tests.support.validator.campaigns import HONEST_PRICES, open_campaign
 from tests.support.validator.coalition import coalition
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.tiny_models import TEXTS, random_items
-from tests.support.validator.validators import HYDRA, WINDOW, World, quiet, running_world
+from tests.support.validator.validators import HYDRA, OFFER, TERMS, WINDOW, World, quiet, running_world
 
 pytestmark = pytest.mark.slow
 
@@ -127,9 +127,8 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         lots = [campaign.data(), *(prepare_items(campaign.policy, items, "") for items in hostile)]
         reveals = [lot.reveal_args(str(await campaign.sponsor.add(lot.payload))) for lot in lots]
         committed = await campaign.commit(client, reveals)
-        skip_time(client, WINDOW)
         await campaign.reveal(client, committed)
-        skip_time(client, WINDOW)
+        skip_time(client, OFFER.duration)
         lifecycle.advance(client, campaign.id)
         client.history.refresh()
 
@@ -140,7 +139,10 @@ async def test_contributors_that_break_the_decoder_or_the_scorer_spoil_nothing_f
         by_a_quorum = VoteInputs(opened, 1, 1, ((1, held),))
         result = (await judge.ballot(by_a_quorum, None)).result
         assert not result.penalties, "a sandbox that fails takes nobody's bond"
-        assert result.total == BUDGET and await judge.check(ProposedResult(by_a_quorum, result), NEVER) is Opinion.HOLDS
+        assert (
+            result.total >= HONEST_PRICES * TERMS.price
+            and await judge.check(ProposedResult(by_a_quorum, result), NEVER) is Opinion.HOLDS
+        )
 
         # If the others could check them, this validator has no opinion, and does not vote against them.
         for included in (b"\x03", b"\x05"):

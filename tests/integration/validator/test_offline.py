@@ -99,20 +99,15 @@ async def test_a_sealed_campaign_completes_without_its_sponsor_and_contributors(
         await campaign.sponsor.wait_for_committee(campaign.id)
 
     async def contribute(name: str, start: int) -> int:
-        held, file = asyncio.Event(), Path(save(world.folder / f"{name}.npz", start, start + 60))
+        file = Path(save(world.folder / f"{name}.npz", start, start + 60))
         async with online(world, f"{name}/node") as own:
-            submitter = campaign.submitter(own, name, lambda event: held.set() if event.kind == "replicated" else None)
-            submission = await submitter.contribute(prepare(await submitter.policy(), file), wait=False)
-            tasks = asyncio.create_task(submitter.outcome(submission)), asyncio.create_task(held.wait())
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            for task in tasks:
-                task.cancel()
-            await asyncio.wait(tasks)
-        assert held.is_set()
-        return submission
+            submitter = campaign.submitter(own, name)
+            return await submitter.contribute(prepare(await submitter.policy(), file), wait=False)
 
-    async with world.time_warp(contributors=2):
-        honest, revoked = await asyncio.gather(contribute("ann", 0), contribute("eve", 60))
+    honest, revoked = await asyncio.gather(contribute("ann", 0), contribute("eve", 60))
+    world.validators[0].kill()  # what it has said that it holds must be on its disk
+    world.validators[0].start()
+    await asyncio.to_thread(client.settlements.cancel, campaign.id)
     job = await lifecycle.wait_for(client, campaign.id, lambda job: job if job.ended_at else None, "its end")
     await asyncio.to_thread(world.client("eve").submissions.revoke, revoked)
     skip_time(client, job.notice_seconds)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -20,12 +21,14 @@ from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keyring import KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.roles.contributor.submit import Submitter, forget_submission
 from tests.support.chain.committee import skip_time
 from tests.support.ipfs.datasets import load
 from tests.support.items import array_view
 from tests.support.sessions import node_in
 from tests.support.submissions import prepare, read_items
+from tests.support.validator.campaigns import BUDGET
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import OFFER, TERMS, World, digits_files, eventually, quiet, running_world
 
@@ -44,7 +47,7 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
     files = digits_files(world.folder)
     node = world.folder / "sponsor" / "node"
     client = world.client("sponsor")
-    async with node_in(world.folder, data_dir=node).running(client) as host, world.time_warp(contributors=1):
+    async with node_in(world.folder, data_dir=node).running(client) as host:
         bootstrap = [str(host.address)]
         for name in ("validator-a", "validator-b"):
             await world.validator(name, bootstrap[0]).wait_for("staked")
@@ -55,19 +58,24 @@ async def test_validators_decrypt_all_items_and_the_sponsor_only_accepted_ones(w
             title="digits", columns=VIEW.columns, reference=str(reference), license="CC0-1.0",
             consent="I agree.", max_items=1000, sealed=True,
         )  # fmt: skip
-        campaign = await sponsor.open_campaign(policy, OFFER, TERMS)
+        campaign = await sponsor.open_campaign(policy, OFFER, replace(TERMS, price=BUDGET // 100))
 
         contributor = await asyncio.to_thread(world.client, "honest")
         async with Host.start(world.folder / "honest" / "node", bootstrap=bootstrap) as own:
             secrets = SecretStore(world.folder / "honest" / "secrets")
             submitter = Submitter(own, contributor, secrets, campaign, quiet)
-            submission = await submitter.contribute(prepare(policy, files["honest"]), wait=False)
-            assert (await submitter.outcome(submission)).accepted >= 100
+            await sponsor.wait_for_committee(campaign)
+            await asyncio.to_thread(contributor.history.refresh)
+            admission = find_admission(contributor.history, campaign, contributor.address, beyond_budget=True)
+            prepared = replace(prepare(policy, files["honest"]), admission=admission)
+            submission = await submitter.contribute(prepared, wait=False)
+        await asyncio.to_thread(client.settlements.cancel, campaign)
         # The contributor is offline, so the keys must come from the validators.
         cid = await sponsor.build_dataset(campaign, Config(home=world.folder / "home"))
 
         manifest = await asyncio.to_thread(campaign_manifest.load_manifest, host.ipfs, cid)
         (entry,) = manifest.entries
+        assert 100 <= len(entry.accepted) < 110, "the budget buys only 100 ordinary items of the 120"
         payload = await asyncio.to_thread(host.ipfs.cat, entry.payload)
         assert sealing.is_sealed(payload)
         ring = KeyRing(SecretStore(host.directory / "keys"))

@@ -13,7 +13,7 @@ from hydra_node.chain.tx.transactions import Receipt
 MAX_BLOCKS = 20
 JOB = JobTerms(bytes(range(32)), "bafy", reward=20 * 10**18, validator_fee=10**18, duration=7200, window=600)
 CAMPAIGN = CampaignTerms(
-    reveal_seconds=600,
+    price=10**17,
     max_items=10,
     max_submissions=64,
     bond=10**18,

@@ -12,13 +12,11 @@ def assert_projection_matches_contracts(client: ChainClient) -> None:
     held = projection_of(client.history)
     assert held.jobs == {number: client.escrow.job(number) for number in range(1, client.escrow.job_count() + 1)}
     assert held.trainings == {number: client.training.terms(number) for number in held.trainings}
-    for number, campaign in held.campaigns.items():
-        assert campaign.terms == client.submissions.terms(number)
-        assert (campaign.commit_end, campaign.reveal_end) == tuple(client.submissions.deadlines(number))
+    assert held.campaigns == {number: client.submissions.terms(number) for number in held.campaigns}
     assert len(held.submissions) == sum(client.submissions.intake(number).submissions for number in held.campaigns)
     for number, known in held.submissions.items():
         actual = client.submissions.submission(number)
-        assert (known.contributor, known.state) == (actual.contributor, actual.state)
+        assert (known.contributor, known.state, known.reveal_by) == (actual.contributor, actual.state, actual.reveal_by)
     for (job, owner), amount in held.claimed.items():
         assert client.escrow.claimed(job, owner) == amount
     _assert_rounds(client, held)

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +10,6 @@ from hydra_node.chain.bindings.events import Committed
 from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts import actions
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.rpc.clock import wait_until
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets.items import pack
 from hydra_node.ipfs.ipld.unixfs import cid_of
@@ -21,9 +20,11 @@ from tests.support.chain.committee import stranger_lot
 from tests.support.submissions import prepare, read_items
 from tests.support.validator.digits_campaign import VIEW
 from tests.support.validator.sponsor import Sponsor
-from tests.support.validator.validators import HUNG_SECONDS, OFFER, TERMS, World, digits_files, quiet
+from tests.support.validator.validators import OFFER, TERMS, World, digits_files, quiet
 
 BUDGET = OFFER.reward - OFFER.validator_fee
+HONEST_PRICES = 102
+"""The 120 honest items earn at least this many times the price."""
 SALT = bytes(32)
 
 
@@ -56,7 +57,6 @@ class Campaign:
         return dict(zip(ids, reveals, strict=True))
 
     async def reveal(self, client: ChainClient, committed: dict[int, RevealArgs]) -> None:
-        await wait_until(client.rpc, client.submissions.deadlines(self.id).commit_end, HUNG_SECONDS)
         await asyncio.gather(
             *(asyncio.to_thread(client.submissions.reveal, n, *args, SALT) for n, args in committed.items())
         )
@@ -66,7 +66,7 @@ def commit_for(client: ChainClient, campaign: int, contributor: str, lot: Lot, s
     """Pay the fee and bond for a signed `commit_authorization` and return the submission ID."""
     registry = client.submissions
     fee = actions.max_submission_fee(client, campaign, lot.item_count, invited=False)
-    deadline = registry.deadlines(campaign).commit_end
+    deadline = client.escrow.job(campaign).work_end
     with actions.ensure_allowance(client, registry.address, registry.terms(campaign).bond + fee):
         receipt = registry.send("commitFor", campaign, contributor, lot, fee, deadline, signature)
     return receipt.event(Committed).submission_id
@@ -77,8 +77,14 @@ async def open_campaign(world: World, host: Host, name: str = "sponsor", **chang
     files, sponsor = digits_files(world.folder), Sponsor(host, world.client(name), quiet)
     reference = await sponsor.add(pack(read_items(files["reference"], VIEW)))
     policy = CampaignPolicy(
-        price_wei=10**20,  # so high that any submission takes the whole reward
+        price_wei=TERMS.price,
         title="digits", columns=VIEW.columns, reference=str(reference), license="CC0-1.0", consent="I agree.",
         max_items=TERMS.max_items,
     ).replace(**changes)  # fmt: skip
-    return Campaign(world, await sponsor.open_campaign(policy, OFFER, TERMS), sponsor, policy, files)
+    return Campaign(
+        world,
+        await sponsor.open_campaign(policy, OFFER, replace(TERMS, price=policy.price_wei)),
+        sponsor,
+        policy,
+        files,
+    )

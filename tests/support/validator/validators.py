@@ -38,7 +38,7 @@ HUNG_SECONDS = 300.0
 POLL_SECONDS = 0.1
 WINDOW = 900
 TERMS = CampaignTerms(
-    reveal_seconds=WINDOW,
+    price=HYDRA // 2,
     max_items=200,
     max_submissions=64,
     bond=HYDRA,
@@ -98,7 +98,7 @@ class World:
 
     @contextlib.asynccontextmanager
     async def time_warp(self, *, contributors: int) -> AsyncIterator[None]:
-        """Skip to the end of each campaign window once this many participants have committed or revealed."""
+        """Skip to the end of each campaign once this many submissions are revealed."""
         warp = TimeWarp(ChainClient(self.rpc, self.deployment), contributors)
         task = asyncio.create_task(warp.run(), name="time warp")
         try:

@@ -56,8 +56,9 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
     shape, models = KINDS[modality]
     view = text_view(shape[0], classes=10) if modality == "text" else array_view(shape, classes=10)
     request = CampaignRequest(reference="", reward=1000)
-    offer, terms, price = quote_campaign(chain, request, Capacity(view, reference, 64, 0, models))
-    assert seconds_until_pay(chain, offer, terms) < 3600
+    offer, terms, price = quote_campaign(chain, request, Capacity(view, reference, 0, 0, models))
+    assert seconds_until_pay(chain, offer) < 3600
+    assert terms.max_submissions == 2 * wanted, "invited people may send their items one by one"
     fee_items = TABLE_FEE_ITEMS if modality == "tabular" else FEE_ITEMS
     assert (price, terms.stranger_fee) == (950 * HYDRA // wanted, fee_items * price)
     assert terms.max_items >= wanted and terms.max_total_items >= 2 * wanted

@@ -19,7 +19,7 @@ from hydra_node.chain.bindings.events import (
 )
 from hydra_node.chain.bindings.structs import CampaignTerms, Job, JobTerms, Result, TrainingTerms
 from hydra_node.chain.contracts import lifecycle
-from hydra_node.chain.contracts.projection import CampaignSummary, Projection, RoundSummary, SubmissionSummary
+from hydra_node.chain.contracts.projection import Projection, RoundSummary, SubmissionSummary
 from hydra_node.chain.enums import Kind, Stage, State, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.dashboard import pages
@@ -42,10 +42,10 @@ def job(kind: Kind = Kind.CAMPAIGN, **changed: Any) -> Job:
 
 
 def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
-    """Build a snapshot of one campaign (commit until 100, reveal until 200) with a submission by Ada."""
+    """Build a snapshot of one campaign (open until 200) with a submission by Ada."""
     held = Projection(
         jobs={1: job()},
-        campaigns={1: CampaignSummary(TERMS, 100, 200)},
+        campaigns={1: TERMS},
         submissions={7: SubmissionSummary(1, ADA, SubmissionState.REVEALED, 40)},
         rewards={1: RESULT},
         claimed={(1, ADA): 10 * HYDRA},
@@ -69,8 +69,7 @@ def snapshot(*events: ContractEvent, now: int = 0, **fields: Any) -> ChainView:
 @pytest.mark.parametrize(
     ("now", "phase"),
     [
-        (99, {"phase": "accepting data", "until": 100}),
-        (100, {"phase": "data is being revealed", "until": 200}),
+        (199, {"phase": "accepting data", "until": 200}),
         (200, {"phase": "waiting for validators", "until": None}),
     ],
 )

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 
-from hydra_node.chain.bindings.events import JobEnded, ResultProposed, Revealed, Revoked, RoundOpened
+from hydra_node.chain.bindings.events import JobEnded, ResultProposed, RoundOpened
 from hydra_node.chain.bindings.structs import Ballot, CampaignTerms, Job, Result
 from hydra_node.chain.contracts import ceilings, lifecycle
 from hydra_node.datasets.errors import MalformedSubmissionError
@@ -21,7 +21,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.tasks import race
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, Capacity, payload_limit
 from hydra_node.protocol.campaigns.documents import campaign_terms
-from hydra_node.protocol.campaigns.invitations import standings
 from hydra_node.protocol.campaigns.keys import ItemAccess, get_access
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.prompts import MAX_PROMPTS_BYTES
@@ -31,7 +30,7 @@ from hydra_node.system import extras
 from hydra_node.system.sandbox.process import CouldNotCheckError
 from hydra_node.system.terminal import pluralize
 from hydra_validator.campaign import sandboxed
-from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag
+from hydra_validator.campaign.payloads import UNAVAILABLE, Payloads, Reveal, fault_tag, reveals_of
 from hydra_validator.campaign.sandboxed import Scoring
 from hydra_validator.committee import resources
 from hydra_validator.committee.files import read_chunks, read_file
@@ -96,6 +95,7 @@ class CampaignJudge(Judge):
 
     async def run(self) -> None:
         await self._watch.until(lambda: self._find(JobEnded, final=True))
+        self.services.custody.campaigns.pop(self.job_id, None)
         if self._loaded:
             self._loaded.payloads.close()
         await asyncio.to_thread(tags.discard, self._host.store, lambda name: name == fault_tag(self.job_id))
@@ -147,6 +147,7 @@ class CampaignJudge(Judge):
 
     async def follow(self) -> None:
         payloads = (await self._load()).payloads
+        self.services.custody.campaigns[self.job_id] = payloads.holds
         while True:
             reveals = await self._watch.until(lambda: payloads.worth_fetching(self._reveals()))
             # Transfers resume, so restarting them keeps a slow one from delaying later reveals.
@@ -229,12 +230,10 @@ class CampaignJudge(Judge):
         return min(max(self._job.window / 60, MIN_STALL_SECONDS), MAX_STALL_SECONDS)
 
     def _reveals(self) -> list[Reveal]:
-        """Return the submissions in commit order. The contracts fix them before the round can open."""
-        revoked = {event.submission_id for event in self._find(Revoked, deferred=False)}
-        shown = [event for event in self._find(Revealed) if event.submission_id not in revoked]
-        standing = standings(self._history, self.job_id)
-        reveals = (Reveal.of(event, standing[event.submission_id]) for event in shown)
-        return sorted(reveals, key=lambda reveal: reveal.id)
+        return reveals_of(self._history, self.job_id)
+
+    def _payload_refs(self) -> dict[int, report.PayloadRef]:
+        return {each.id: report.PayloadRef(each.items_root, each.cid, each.invitation) for each in self._reveals()}
 
     def _included(self, inputs: VoteInputs, *, with_undecided: bool = False) -> frozenset[Reveal]:
         """Return the submissions that a vote scores or, `with_undecided`, all that keep their bonds."""
@@ -392,18 +391,19 @@ class CampaignJudge(Judge):
             budget=job.reward - job.validator_fee,
             seed=await self._watch.seed_after(opened),
             reference=str(Cid.parse(policy.reference)),
-            price=min(policy.price_wei, 2**120),
+            price=self._terms.price,
         )
 
     async def _earnings(
         self, opened: RoundOpened, included: frozenset[Reveal], only: Collection[Reveal] | None = None
     ) -> Counter[str]:
         """Return each contributor's wei if these submissions are `included`, from all of them or from `only` some."""
-        amounts = report.amounts(await self._header(opened), await self._evaluate(opened, included))
+        about, score = await self._header(opened), await self._evaluate(opened, included)
+        purchases = await asyncio.to_thread(report.purchases, about, self._payload_refs(), score)
         earned = Counter[str]()
-        for reveal, amount in zip(self._reveals(), amounts, strict=True):
+        for reveal, purchase in zip(self._reveals(), purchases, strict=True):
             if only is None or reveal in only:
-                earned[reveal.contributor] += amount
+                earned[reveal.contributor] += purchase.amount
         return earned
 
     async def _reimbursement(self, inputs: VoteInputs, contested: ProposedResult) -> report.Appeal | None:
@@ -427,9 +427,8 @@ class CampaignJudge(Judge):
         included = self._included(inputs)
         reveals = self._reveals()
         appeal = await self._reimbursement(inputs, contested) if contested else None
-        payloads = {reveal.id: report.PayloadRef(reveal.items_root, reveal.cid) for reveal in reveals}
         score, about = await self._evaluate(inputs.opened, included), await self._header(inputs.opened)
-        document, tree = await asyncio.to_thread(report.build, about, payloads, score, appeal)
+        document, tree = await asyncio.to_thread(report.build, about, self._payload_refs(), score, appeal)
         cid = await asyncio.to_thread(self._host.ipfs.put_node, document, pin=False)
         await self._keep(cid)
         bitmap = _bitmap(set(reveals) - self._included(inputs, with_undecided=True))
@@ -463,8 +462,8 @@ class CampaignJudge(Judge):
             return Opinion.WITHHELD
         except (*_UNUSABLE, InvalidScoresError):
             return Opinion.FALSE
-        expected = [(reveal.id, reveal.contributor, reveal.standing) for reveal in self._reveals()]
-        listed = [(entry.id, entry.contributor, entry.standing) for entry in entries]
+        expected = [(reveal.id, reveal.contributor, reveal.standing, reveal.invitation) for reveal in self._reveals()]
+        listed = [(entry.id, entry.contributor, entry.standing, entry.invitation) for entry in entries]
         return Opinion.UNKNOWN if listed == expected else Opinion.FALSE
 
     async def _read_report(self, result: Result) -> report.ScoringReport:

@@ -7,14 +7,14 @@ and costs no bond.
 """
 
 import asyncio
-import hashlib
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Self, TypeVar
+from typing import TypeVar
 
-from hydra_node.chain.bindings.events import Revealed
+from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_node.chain.events.store import EventStore
 from hydra_node.datasets import sealing
 from hydra_node.datasets.errors import KeyMissingError, MalformedSubmissionError, WrongKeyError
 from hydra_node.ipfs.blockstore import tags
@@ -23,6 +23,7 @@ from hydra_node.ipfs.errors import ContentNotFoundError, InvalidCidError, Malfor
 from hydra_node.ipfs.ipld.cid import Cid, Multicodec
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.capacity import FETCHES_PER_SECOND, payload_limit
+from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import Standing
@@ -33,6 +34,7 @@ from hydra_validator.campaign.sandboxed import StoredSubmission
 from hydra_validator.committee.files import read_file
 from hydra_validator.committee.retention import keep
 from hydra_validator.committee.workers import BASE_BYTES, TimeSliceQueue, Workers
+from hydra_validator.scoring.pay import InvitedPlace
 
 UNAVAILABLE = "payload-unavailable"
 MALFORMED = "payload-malformed"
@@ -40,8 +42,7 @@ TOO_LARGE = "payload-too-large"
 ROOT_DIFFERS = "items-root-differs"
 COUNT_DIFFERS = "item-count-differs"
 TOO_MANY = "too-many-items"
-LICENSE = "license-not-accepted"
-CONSENT = "consent-differs"
+REVOKED_COPY = "copy-of-a-revoked-submission"
 
 DECODING_SECONDS = 120.0  # the largest payload takes a few
 _TURN_SECONDS = 10.0
@@ -59,17 +60,34 @@ class Reveal:
     items_root: bytes
     item_count: int
     cid: str
-    license_hash: bytes
-    consent_hash: bytes
-    standing: Standing = Standing.STRANGER
+    invitation: InvitedPlace | None = None
+    copies_revoked: bool = False  # whether it names the payload that an earlier contributor has revoked
 
-    @classmethod
-    def of(cls, event: Revealed, standing: Standing) -> Self:
-        values = (event.items_root, event.item_count, event.cid, event.license_hash, event.consent_hash)
-        return cls(event.submission_id, event.contributor.lower(), *values, standing)
+    @property
+    def standing(self) -> Standing:
+        return Standing.INVITED if self.invitation else Standing.STRANGER
 
     def rejected(self, fault: str) -> StoredSubmission:
         return StoredSubmission(self.id, self.contributor, fault=fault, standing=self.standing)
+
+
+def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
+    """Return the submissions to score, in commit order. The contracts fix them before the round can open."""
+    revoked = {event.submission_id for event in history.find(Revoked, job_id=job_id, deferred=False)}
+    invited = invitations_used(history, job_id)
+    originals: dict[tuple[str, bytes], Revealed] = {}
+    reveals = []
+    for event in sorted(history.find(Revealed, job_id=job_id), key=lambda event: event.submission_id):
+        original = originals.setdefault((event.cid, event.items_root), event)
+        if event.submission_id in revoked:
+            continue
+        # Anybody can repeat a reveal, even of sealed data, and would inherit its pay once the original is revoked.
+        copies_revoked = original.submission_id in revoked and original.contributor != event.contributor
+        used = invited.get(event.submission_id)
+        place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
+        payload = (event.items_root, event.item_count, event.cid)
+        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, copies_revoked))
+    return reveals
 
 
 def fault_tag(job_id: int) -> str:
@@ -113,10 +131,13 @@ class Payloads:
         self._keys = keys
         self._job_id = job_id
         self._policy = policy
-        self._licenses = {hashlib.sha256(policy.license.encode()).digest()}
         self._stall_seconds = stall_seconds
         self._announced: list[Cid] = []
         self._blocks: dict[Reveal, list[Cid]] = {}
+
+    def holds(self, submission: int) -> bool:
+        """Return whether this node holds the submission with this ID."""
+        return any(reveal.id == submission for reveal in self.held)
 
     def worth_fetching(self, reveals: Sequence[Reveal]) -> list[Reveal]:
         """Return the submissions to fetch between votes. One that keeps breaking its sandbox waits for the vote."""
@@ -200,10 +221,8 @@ class Payloads:
         policy = self._policy
         if reveal.item_count > policy.max_items:
             return TOO_MANY
-        if reveal.license_hash not in self._licenses:
-            return LICENSE
-        if reveal.consent_hash != hashlib.sha256(policy.consent.encode()).digest():
-            return CONSENT
+        if reveal.copies_revoked:
+            return REVOKED_COPY
         try:
             # Key holders find a payload's submissions by the canonical spelling of its CID.
             return "" if str(Cid.parse(reveal.cid)) == reveal.cid else MALFORMED

@@ -15,6 +15,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
 from hydra_node.events import Event, Listener
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.custody import Custody
 from hydra_node.protocol.campaigns.keys import KeyExchange
 from hydra_validator.committee.workers import Workers
 from hydra_validator.rewards import split
@@ -99,12 +100,15 @@ class Services:
     cluster: str = ""
     is_retiring: Callable[[], bool] = lambda: False
     workers: Workers = field(default_factory=Workers)
+    custody: Custody = field(default_factory=Custody)
     appealing: asyncio.Lock = field(default_factory=asyncio.Lock)
     collecting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     @classmethod
     def create(cls, host: Host, client: ChainClient, report: Listener, device: str = "cpu", cluster: str = "") -> Self:
-        return cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
+        services = cls(Watch(client, report), host, KeyExchange(host, client), report, device, cluster)
+        services.custody.serve(host)
+        return services
 
     def report_job(self, job_id: int, event: Event) -> None:
         """Tell the operator about a job."""

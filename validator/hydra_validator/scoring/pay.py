@@ -1,59 +1,95 @@
-"""From scores to money: every item has a price, and an order of precedence applies when the budget runs short."""
+"""From scores to money: items are bought in the order of the queue, each at its full price, while the budget lasts.
 
-from collections.abc import Sequence
-from typing import NamedTuple, Self
+The registry admits an invitation only if the budget covers it and every place ahead of it. So paying all invitations
+first, and then the strangers as they committed, gives everybody the same as walking through the queue would.
+
+Budgets are counted in score, where ORDINARY is one item's price. Only a submission's total is converted to wei, so
+rounding never decides whether an item is bought.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
 
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
-from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.rewards import split
 from hydra_validator.scoring.rule import ORDINARY
 
 
+class InvitedPlace(NamedTuple):
+    """An invitation, whose submissions together earn at most the price of `max_items` items."""
+
+    key: str
+    max_items: int
+
+
 class Claim(NamedTuple):
-    """A submission's standing, its whole score, and the parts of that which come from unchecked items and bonuses."""
+    """What decides a submission's pay.
 
-    standing: Standing
-    score: int
-    unchecked: int
-    bonus: int = 0
+    Attributes:
+        buckets: The score of each item; 0 if it is rejected.
+        extra: The further score for wanted groups.
+        unchecked: The indices of the accepted items that the scorer could not judge.
+        invitation: None for a stranger.
+    """
 
-    @classmethod
-    def of(cls, standing: Standing, buckets: Sequence[int], extra: int, unchecked: Sequence[int]) -> Self:
-        """Sum the items' `buckets` and the `extra` score for wanted groups. `unchecked` holds places of items."""
-        bonus = extra + sum(max(0, bucket - ORDINARY) for bucket in buckets)
-        return cls(standing, sum(buckets) + extra, sum(buckets[place] for place in unchecked), bonus)
+    buckets: Sequence[int]
+    extra: int = 0
+    unchecked: Collection[int] = ()
+    invitation: InvitedPlace | None = None
 
 
-def divide(budget: int, price: int, claims: Sequence[Claim]) -> list[int]:
-    """Return the wei that each submission earns. What they leave of the budget returns to the sponsor.
+class Purchase(NamedTuple):
+    """The wei that a submission earns, and the indices of its accepted items that the budget does not reach."""
+
+    amount: int
+    unpaid: tuple[int, ...] = ()
+
+
+def divide(budget: int, price: int, claims: Sequence[Claim]) -> list[Purchase]:
+    """Return what is bought of each submission. What is left of the budget returns to the sponsor.
 
     Args:
         budget: The reward without the validators' fee, in wei.
-        price: The wei that an ordinary item earns.
-        claims: The submissions.
+        price: The wei that an ordinary item earns; at least 1.
+        claims: The submissions that the registry admitted, in commit order.
     """
-    first, checked, unchecked, last = ([0] * len(claims) for _ in range(4))
-    for place, claim in enumerate(claims):
-        worth = price * claim.score // ORDINARY
-        if claim.standing is Standing.INVITED:
-            first[place] = worth
-        elif claim.standing is Standing.INVITED_LATE:
-            # Otherwise a sponsor could invite itself once strangers have committed, and outweigh them tenfold.
-            last[place] = price * claim.bonus // ORDINARY
-            checked[place] = worth - last[place]
-        else:
-            unchecked[place] = price * claim.unchecked // ORDINARY
-            checked[place] = worth - unchecked[place]
+    whole_budget = budget // price * ORDINARY
+    earned = _pay_invited(claims)
+    left = whole_budget - sum(earned)
+    # Junk gathers where nothing can be checked, so it must not take the whole budget. The cap is fixed: a share of what
+    # invitations leave would let a later invitation lower an earlier stranger's pay.
+    left_for_unchecked = whole_budget * UNCHECKED_PERCENT // 100
 
-    first = _fit(first, budget)
-    left = budget - sum(first)
-    # Junk gathers where nothing can be checked. However much of it there is, it cannot take the whole reward.
-    unchecked = _fit(unchecked, left * UNCHECKED_PERCENT // 100)
-    second = _fit([sum(parts) for parts in zip(checked, unchecked, strict=True)], left)
-    last = _fit(last, left - sum(second))
-    return [sum(parts) for parts in zip(first, second, last, strict=True)]
+    purchases = []
+    for claim, invited_score in zip(claims, earned, strict=True):
+        if claim.invitation:
+            purchases.append(Purchase(price * invited_score // ORDINARY))
+            continue
+        unchecked = set(claim.unchecked)
+        score = 0
+        unpaid = []
+        for index, bucket in enumerate(claim.buckets):
+            if bucket > left or (index in unchecked and bucket > left_for_unchecked):
+                unpaid.append(index)
+                continue
+            score += bucket
+            left -= bucket
+            if index in unchecked:
+                left_for_unchecked -= bucket
+        purchases.append(Purchase(price * score // ORDINARY, tuple(unpaid)))
+    return purchases
 
 
-def _fit(amounts: list[int], limit: int) -> list[int]:
-    """Scale the amounts down in proportion if their sum exceeds the `limit`."""
-    return split(min(limit, sum(amounts)), amounts)
+def _pay_invited(claims: Sequence[Claim]) -> list[int]:
+    """Return the score that each submission is paid from its invitation; 0 for strangers."""
+    invited = [(index, claim, claim.invitation) for index, claim in enumerate(claims) if claim.invitation]
+    left = {place: place.max_items * ORDINARY for _, _, place in invited}
+    earned = [0] * len(claims)
+    # Bonuses come last, or those of a first submission could use up what a second one was guaranteed.
+    for index, claim, place in invited:
+        earned[index] = sum(min(bucket, ORDINARY) for bucket in claim.buckets)
+        left[place] -= earned[index]
+    for index, claim, place in invited:
+        bonus = min(sum(claim.buckets) + claim.extra - earned[index], left[place])
+        earned[index] += bonus
+        left[place] -= bonus
+    return earned

@@ -20,13 +20,12 @@ from hydra_node.protocol.campaigns.scores import (
     InvalidScoresError,
     ScoredSubmission,
     Scores,
-    Standing,
     WeiText,
 )
 from hydra_node.protocol.campaigns.wants import MAX_EXTRA_PERCENT
 from hydra_node.system.schema import Document
-from hydra_validator.scoring.pay import Claim, divide
-from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, REASONS
+from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide
+from hydra_validator.scoring.rule import BUCKETS, NAME, ORDINARY, OVER_BUDGET, REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 
 Digest = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -47,10 +46,11 @@ class ReportHeader:
 
 @dataclass(frozen=True, slots=True)
 class PayloadRef:
-    """What a submission revealed on chain."""
+    """What a submission revealed on chain, and the invitation under which it was committed."""
 
     items_root: bytes
     cid: str
+    invitation: InvitedPlace | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +68,7 @@ class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=
     matrix: Digest
     cid: Annotated[str, Meta(max_length=128)]
     extra: Annotated[int, Meta(ge=0)]
+    invitation: tuple[Account, Annotated[int, Meta(ge=1)]] | None
 
     @property
     def score(self) -> int:
@@ -75,7 +76,8 @@ class _Entry(ScoredSubmission, frozen=True, kw_only=True, forbid_unknown_fields=
 
     @property
     def claim(self) -> Claim:
-        return Claim.of(self.standing, self.buckets, self.extra, self.unchecked)
+        place = InvitedPlace(*self.invitation) if self.invitation else None
+        return Claim(self.buckets, self.extra, self.unchecked, place)
 
 
 class _Leaf(Document, frozen=True, kw_only=True):
@@ -104,11 +106,17 @@ class ScoringReport(Scores, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     def _validate(self) -> None:
         if self.job >= 2**64:  # `Meta` cannot express a bound this large
             raise ValueError("job: expected at most 64 bits")
+        if self.price == "0":
+            raise ValueError("price: expected at least 1")
 
 
-def amounts(about: ReportHeader, score: CampaignScore) -> list[int]:
-    """Return the wei that each submission earns."""
-    return divide(about.budget, about.price, [entry.claim for entry in score.submissions])
+def purchases(about: ReportHeader, payloads: Mapping[int, PayloadRef], score: CampaignScore) -> list[Purchase]:
+    """Return what is bought of each submission. `payloads` holds every submission, by ID."""
+    claims = [
+        Claim(entry.buckets, entry.extra, entry.unchecked, payloads[entry.submission_id].invitation)
+        for entry in score.submissions
+    ]
+    return divide(about.budget, about.price, claims)
 
 
 def build(
@@ -116,8 +124,8 @@ def build(
 ) -> tuple[dict[str, Any], RewardTree]:
     """Return the report of `score` and its reward tree. `payloads` holds every submission, by ID."""
     entries = [
-        _entry(entry, payloads[entry.submission_id], amount)
-        for entry, amount in zip(score.submissions, amounts(about, score), strict=True)
+        _entry(entry, payloads[entry.submission_id], purchase)
+        for entry, purchase in zip(score.submissions, purchases(about, payloads, score), strict=True)
     ]
     tree = RewardTree(about.job_id, _rewards(entries, appeal))
     document = {
@@ -151,9 +159,11 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
     for entry in report.submissions:
         _check_entry(entry, len(report.reasons))
     earned = divide(int(report.budget), int(report.price), [entry.claim for entry in report.submissions])
-    for entry, amount in zip(report.submissions, earned, strict=True):
+    for entry, (amount, unpaid) in zip(report.submissions, earned, strict=True):
         if entry.amount != amount:
             raise InvalidScoresError(f"submission {entry.id} is given {entry.amount} base units", expected=str(amount))
+        if unpaid:
+            raise InvalidScoresError(f"submission {entry.id} has accepted items that are not paid")
     paid = {leaf.account: int(leaf.cumulative) for leaf in report.leaves}
     appeal = Appeal(report.challenger, paid) if report.challenger else None
     tree = RewardTree(report.job, _rewards(report.submissions, appeal))
@@ -166,10 +176,15 @@ def verify(document: object, root: bytes, total: int) -> ScoringReport:
     return report
 
 
-def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
+def _entry(entry: SubmissionScore, payload: PayloadRef, purchase: Purchase) -> _Entry:
     reasons = bytearray(REASONS.index(reason) for reason in entry.reasons)
     for place in entry.unchecked:
         reasons[place] = UNCHECKED
+    # The dataset and the keys that a sponsor receives follow from the buckets, so it gets no item that it did not buy.
+    buckets = bytearray(entry.buckets)
+    for place in purchase.unpaid:
+        buckets[place] = 0
+        reasons[place] = REASONS.index(OVER_BUDGET)
     fields = {
         "id": entry.submission_id,
         "contributor": entry.contributor.lower(),
@@ -177,11 +192,12 @@ def _entry(entry: SubmissionScore, payload: PayloadRef, amount: int) -> _Entry:
         "matrix": entry.matrix,
         "cid": payload.cid if payload.cid.encode(errors="replace").isalnum() else "",  # escapes could be too long
         "fault": entry.fault,
-        "buckets": bytes(entry.buckets),
+        "buckets": bytes(buckets),
         "reasons": bytes(reasons),
         "standing": entry.standing,
         "extra": entry.extra,
-        "amount": str(amount),
+        "invitation": payload.invitation,
+        "amount": str(purchase.amount),
     }
     return _Entry.from_dict(fields)
 
@@ -191,7 +207,7 @@ def _check_entry(entry: _Entry, reasons: int) -> None:
         raise InvalidScoresError(f"submission {entry.id} does not have one reason for each bucket")
     if 100 * entry.extra > MAX_EXTRA_PERCENT * sum(entry.buckets):
         raise InvalidScoresError(f"submission {entry.id} has an extra score above {MAX_EXTRA_PERCENT}% of its buckets")
-    if entry.standing is Standing.STRANGER and (entry.extra or max(entry.buckets, default=0) > ORDINARY):
+    if entry.invitation is None and (entry.extra or max(entry.buckets, default=0) > ORDINARY):
         raise InvalidScoresError(f"submission {entry.id} has a bonus, but was not invited")
     for bucket, reason in zip(entry.buckets, entry.reasons, strict=True):
         if bucket > BUCKETS or reason >= reasons or (bucket > 0) == (reason > UNCHECKED):

@@ -24,10 +24,11 @@ POOR_SUBMISSION = "poor-submission"
 TOO_FEW = "too-few-items"
 UNKNOWN_PROMPT = "unknown-prompt"
 ALREADY_ANSWERED = "already-answered"
+OVER_BUDGET = "over-budget"
 REASONS = (
     *("", "unchecked", MALFORMED),
     *(OUT_OF_DISTRIBUTION, INCOHERENT, LABEL_MISMATCH, REPLY_MISMATCH, EXACT_DUPLICATE, NEAR_DUPLICATE),
-    *(POOR_SUBMISSION, TOO_FEW, UNKNOWN_PROMPT, ALREADY_ANSWERED),
+    *(POOR_SUBMISSION, TOO_FEW, UNKNOWN_PROMPT, ALREADY_ANSWERED, OVER_BUDGET),
 )
 
 
@@ -38,13 +39,16 @@ class SubmissionRuling(NamedTuple):
     retained: float
 
 
-def judge_submission(counts: Counter[str], checked: Counter[str], repeats: int = 0) -> SubmissionRuling:
+def judge_submission(
+    counts: Counter[str], checked: Counter[str], repeats: int = 0, *, is_invited: bool = False
+) -> SubmissionRuling:
     """Judge a submission by all of its items and by the checked ones, so that unchecked items cannot dilute junk.
 
     Args:
         counts: The number of the submission's items by reason, without the exact duplicates.
         checked: The same counts for the items that the scorer could judge, or for all if the sponsor vouches for them.
         repeats: The number of duplicates that chance explains, which are in neither count.
+        is_invited: Whether the sponsor vouches for the contributor, who may then give even a single item.
     """
     benefit = Counter({"": min(_BENEFIT_OF_DOUBT, counts[""] - checked[""])})
     kept = 1.0
@@ -55,7 +59,8 @@ def judge_submission(counts: Counter[str], checked: Counter[str], repeats: int =
         if rejected > 2 * passed or not retained(passed, rejected - sample[LABEL_MISMATCH]):
             return SubmissionRuling(POOR_SUBMISSION, 0.0)
         kept = min(kept, retained(passed, rejected))
-    return SubmissionRuling(TOO_FEW if counts.total() + repeats < MIN_ITEMS else "", kept)
+    is_too_small = counts.total() + repeats < MIN_ITEMS and not is_invited
+    return SubmissionRuling(TOO_FEW if is_too_small else "", kept)
 
 
 def retained(accepted: int, rejected: int) -> float:

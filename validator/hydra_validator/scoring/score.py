@@ -22,7 +22,6 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, find_groups
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.answers import AnsweredPrompts, Authorship
-from hydra_validator.scoring.pay import Claim
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.rule import MALFORMED
@@ -79,11 +78,6 @@ class SubmissionScore:
     @property
     def score(self) -> int:
         return sum(self.buckets) + self.extra
-
-    @property
-    def claim(self) -> Claim:
-        """What decides the submission's pay."""
-        return Claim.of(self.standing, self.buckets, self.extra, self.unchecked)
 
 
 @dataclass(frozen=True, slots=True)

@@ -144,7 +144,9 @@ class Scorer:
         recurring = self._find_recurring(rows, reasons, is_invited=is_invited)
         counted = ~repeated & ~recurring
         vouched_for = counted & (~unchecked | is_invited)
-        verdict = rule.judge_submission(Counter(reasons[counted]), Counter(reasons[vouched_for]), int(recurring.sum()))
+        verdict = rule.judge_submission(
+            Counter(reasons[counted]), Counter(reasons[vouched_for]), int(recurring.sum()), is_invited=is_invited
+        )
         reasons[reasons == ""] = verdict.reason
         is_new = reasons == ""
         if not verdict.reason:

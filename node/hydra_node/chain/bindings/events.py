@@ -139,6 +139,11 @@ class DrawRequested(JobEvent):
 
 
 @dataclass(frozen=True, slots=True)
+class Expired(JobEvent):
+    submission_id: int
+
+
+@dataclass(frozen=True, slots=True)
 class FeePaid(JobEvent):
     account: str
     amount: int
@@ -154,7 +159,6 @@ class Invited(JobEvent):
     invitation: str
     max_items: int
     is_link: bool
-    late: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,8 +245,6 @@ class Revealed(JobEvent):
     items_root: bytes
     item_count: int
     cid: str
-    license_hash: bytes
-    consent_hash: bytes
 
 
 @dataclass(frozen=True, slots=True)

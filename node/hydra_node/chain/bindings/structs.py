@@ -57,7 +57,7 @@ class Result:
 
 @dataclass(frozen=True, slots=True)
 class CampaignTerms:
-    reveal_seconds: int
+    price: int
     max_items: int
     max_submissions: int
     bond: int
@@ -174,7 +174,7 @@ class Lot:
     commitment: bytes
     item_count: int
     invitation: str
-    promised_items: int
+    min_guaranteed: int
     redemption: bytes
 
 
@@ -182,8 +182,8 @@ class Lot:
 class Intake:
     submissions: int
     item_count: int
-    promised_items: int
-    has_stranger: bool
+    queued_items: int
+    unrevealed: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,8 +192,11 @@ class Submission:
     state: SubmissionState
     shown: bool
     item_count: int
+    reveal_by: int
     payer: str
+    guaranteed_items: int
     commitment: bytes
+    invitation: str
 
 
 @dataclass(frozen=True, slots=True)

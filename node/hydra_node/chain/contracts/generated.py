@@ -3,7 +3,6 @@
 # mypy: disable-error-code="no-any-return"
 
 from collections.abc import Sequence
-from typing import NamedTuple
 
 from hydra_node.chain.bindings import structs
 from hydra_node.chain.contracts.base import Contract
@@ -196,11 +195,6 @@ class StakeManager(Contract):
         return self.send("withdraw", role, key=key)
 
 
-class SubmissionRegistryDeadlines(NamedTuple):
-    commit_end: int
-    reveal_end: int
-
-
 class SubmissionRegistry(Contract):
     NAME = "SubmissionRegistry"
 
@@ -210,8 +204,8 @@ class SubmissionRegistry(Contract):
     def commit(self, job_id: int, lot: structs.Lot, max_fee: int, *, key: str | None = None) -> Receipt:
         return self.send("commit", job_id, lot, max_fee, key=key)
 
-    def deadlines(self, job_id: int) -> SubmissionRegistryDeadlines:
-        return SubmissionRegistryDeadlines(*self.view("deadlines", job_id))
+    def expire(self, submission_ids: Sequence[int], *, key: str | None = None) -> Receipt:
+        return self.send("expire", submission_ids, key=key)
 
     def intake(self, job_id: int) -> structs.Intake:
         return self.view("intake", job_id)
@@ -234,20 +228,9 @@ class SubmissionRegistry(Contract):
         return self.send("openCampaign", job, terms, key=key)
 
     def reveal(
-        self,
-        submission_id: int,
-        items_root: bytes,
-        item_count: int,
-        cid: str,
-        license_hash: bytes,
-        consent_hash: bytes,
-        salt: bytes,
-        *,
-        key: str | None = None,
+        self, submission_id: int, items_root: bytes, item_count: int, cid: str, salt: bytes, *, key: str | None = None
     ) -> Receipt:
-        return self.send(
-            "reveal", submission_id, items_root, item_count, cid, license_hash, consent_hash, salt, key=key
-        )
+        return self.send("reveal", submission_id, items_root, item_count, cid, salt, key=key)
 
     def revoke(self, submission_id: int, *, key: str | None = None) -> Receipt:
         return self.send("revoke", submission_id, key=key)

@@ -138,7 +138,7 @@ async def wait_for(client: ChainClient, job_id: int, probe: Callable[[Job], T | 
 def end_reason(history: EventStore, job_id: int) -> str:
     """Explain why a job ended."""
     job = job_state(history, job_id)
-    if job.canceled_at:
+    if job.canceled_at and not (job.kind == Kind.CAMPAIGN and job.has_work):  # that only closes it early
         return "its sponsor canceled it"
     if not job.started_at:
         reasons = sorted({repr(event.reason) for event in history.find(Declined, job_id=job_id)})
@@ -216,19 +216,15 @@ def phase_of(projection: Projection, now: int, number: int) -> Phase:
     if job.state == State.FORMING:
         return Phase("waiting for validators to accept", job.form_by)
     if now < job.work_end:
-        return _work_phase(projection, now, number)
+        return _work_phase(job)
     if not job.has_work:
         return Phase("ended without submissions" if job.kind == Kind.CAMPAIGN else "ended without trainers")
     return _round_phase(projection, number)
 
 
-def _work_phase(projection: Projection, now: int, number: int) -> Phase:
-    job = projection.jobs[number]
+def _work_phase(job: Job) -> Phase:
     if job.kind == Kind.CAMPAIGN:
-        commit_end = projection.campaigns[number].commit_end
-        if now < commit_end:
-            return Phase("canceled; waiting for reveals" if job.canceled_at else "accepting data", commit_end)
-        return Phase("data is being revealed", job.work_end)
+        return Phase("accepting data", job.work_end)
     if not job.has_work:
         return Phase("waiting for trainers")
     if job.canceled_at:

@@ -14,22 +14,14 @@ from hydra_node.chain.events.store import EventStore
 
 
 @dataclass(frozen=True, slots=True)
-class CampaignSummary:
-    """A campaign's terms and deadlines, which are upper bounds until its committee has formed."""
-
-    terms: CampaignTerms
-    commit_end: int
-    reveal_end: int
-
-
-@dataclass(frozen=True, slots=True)
 class SubmissionSummary:
-    """A data submission. Until it is revealed, `item_count` is what its commitment allows."""
+    """A data submission. It must be revealed before the chain time `reveal_by`."""
 
     job_id: int
     contributor: str
     state: SubmissionState = SubmissionState.COMMITTED
     item_count: int = 0
+    reveal_by: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +38,7 @@ class Projection:
     """Contract state by job ID, or by submission or vote ID. `rewards` holds each job's latest final result."""
 
     jobs: dict[int, Job] = field(default_factory=dict)
-    campaigns: dict[int, CampaignSummary] = field(default_factory=dict)
+    campaigns: dict[int, CampaignTerms] = field(default_factory=dict)
     trainings: dict[int, TrainingTerms] = field(default_factory=dict)
     submissions: dict[int, SubmissionSummary] = field(default_factory=dict)
     rounds: dict[int, RoundSummary] = field(default_factory=dict)
@@ -85,6 +77,7 @@ _PROJECTION = Fold(
         events.Committed,
         events.Revealed,
         events.Revoked,
+        events.Expired,
         events.VoteOpened,
         events.VoteRescheduled,
         events.ResultProposed,
@@ -102,29 +95,25 @@ def _job(state: Projection, event: ContractEvent) -> None:
     match event:
         case events.JobUpdated(job_id=number):
             state.jobs[number] = event.job
-            if number in state.campaigns:
-                state.campaigns[number] = _schedule(event.job, state.campaigns[number].terms)
         case events.TrainingOpened():
             state.trainings[event.job_id] = event.terms
         case events.Claimed():
             state.claimed[event.job_id, event.account] = event.cumulative
 
 
-def _schedule(job: Job, terms: CampaignTerms) -> CampaignSummary:
-    return CampaignSummary(terms, job.work_end - terms.reveal_seconds, job.work_end)
-
-
 def _campaign(state: Projection, event: ContractEvent) -> None:
     match event:
         case events.CampaignOpened():
-            state.campaigns[event.job_id] = _schedule(state.jobs[event.job_id], event.terms)
+            state.campaigns[event.job_id] = event.terms
         case events.Committed():
+            reveal_by = event.timestamp + state.jobs[event.job_id].window
             state.submissions[event.submission_id] = SubmissionSummary(
-                event.job_id, event.contributor, item_count=event.item_count
+                event.job_id, event.contributor, item_count=event.item_count, reveal_by=reveal_by
             )
         case events.Revealed(submission_id=number):
-            committed = state.submissions[number]
-            state.submissions[number] = replace(committed, state=SubmissionState.REVEALED, item_count=event.item_count)
+            state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVEALED)
+        case events.Expired(submission_id=number):
+            state.submissions[number] = replace(state.submissions[number], state=SubmissionState.EXPIRED)
         case events.Revoked(submission_id=number):
             state.submissions[number] = replace(state.submissions[number], state=SubmissionState.REVOKED)
 

@@ -10,6 +10,7 @@ from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 
 
@@ -33,8 +34,10 @@ def invite(
     number: NumberArgument,
     address: Annotated[str | None, typer.Argument(help="Address or wallet. Default: make a link.")] = None,
     *,
+    count: Annotated[int | None, typer.Option(min=1, max=100, help="Make this many links.")] = None,
     max_items: Annotated[
-        int | None, typer.Option(min=12, help="Items that it covers. Default: one submission.")
+        int | None,
+        typer.Option(min=1, help="Items that each covers. Default: an equal share, or 1/30 without --count."),
     ] = None,
     gateway: Annotated[str, typer.Option(help="URL of the gateway that the link opens on a phone.")] = "",
     revoke: Annotated[bool, typer.Option("--revoke", help="Revoke the unused invitation with this key.")] = False,
@@ -43,23 +46,33 @@ def invite(
 ) -> None:
     """Invite a contributor that you trust, by address or by link.
 
-    Invited contributors earn bonuses and pay the lowest fee. They are paid first if you invite them before any
-    stranger has committed. A link is shown only once, and serves the first account that uses it.
+    An invitation sets the price of its items aside, and earns at most that, bonuses included. Its holder may submit
+    several times, for the lowest fee. A link is shown only once, and serves the first account that uses it.
 
-    Example: hydra-node campaign invite 1 --max-items 50 --gateway https://gateway.example.org
+    Example: hydra-node campaign invite 1 --count 30 --gateway https://gateway.example.org
     """
     if revoke and (address is None or max_items or gateway):
         raise typer.BadParameter("--revoke takes only an invitation's key, as listed by `job show`")
+    if count and address:
+        raise typer.BadParameter("--count makes links, so it takes no address")
     campaign = client.campaign(number)
     if revoke and address is not None:
         campaign.revoke_invitation(address)
         output.event("revoked", f"revoked invitation {address}", key=address)
         return
-    made = campaign.invite(address, max_items=max_items, gateway=gateway)
+    if count:
+        invitations = campaign.invite_group(count, max_items=max_items, gateway=gateway)
+    else:
+        invitations = [campaign.invite(address, max_items=max_items, gateway=gateway)]
+    for made in invitations:
+        _show_invitation(output, made)
+
+
+def _show_invitation(output: Output, made: CampaignInvitation) -> None:
     output.event("invitation", f"invitation {made.key} covers {made.max_items:,} items", **asdict(made))
     if made.link and not output.as_json:
         output.note(f"give this secret link to one contributor: {made.link}")
-        if gateway:
+        if made.link.startswith("http"):
             segno.make_qr(made.link).terminal(compact=True)
         else:
             output.note("append it to a gateway's URL, or save it in a file for: data submit --invitation FILE")

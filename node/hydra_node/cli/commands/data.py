@@ -49,20 +49,23 @@ def submit(
     *,
     columns: Annotated[ReadOptions, FlagsOf(ReadOptions, only=(*COLUMN_MAPPING, "personal_data"))],
     invitation: InvitationOption = None,
-    wait: Annotated[bool, typer.Option(help="Wait for the score, or leave that to a background node.")] = True,
+    beyond_budget: Annotated[
+        bool, typer.Option("--beyond-budget", help="Also submit items whose pay is not guaranteed.")
+    ] = False,
+    wait: Annotated[bool, typer.Option(help="Also wait for the score and the pay.")] = False,
     client: Client,
     output: Output,
 ) -> None:
     """Submit data to a campaign.
 
-    Commits to the data, reveals it in the reveal phase, serves it until it is scored, and claims the reward. If
-    interrupted, rerun the same command to resume. The bond is forfeited if the data is not revealed and served.
+    Returns once a quorum of validators holds the data. You may then go offline, and collect the pay and the bond later
+    with `claim`. If interrupted, rerun the same command at once: the bond is lost unless the data is delivered.
 
     Example: hydra-node data submit --campaign 1 --file my-digits.npz
     """
     link = _read_link(invitation) if invitation else ""
     chosen = Campaign(client.session, campaign)  # a bad file is reported before the chain is asked
-    submission = chosen.submit(file, columns=columns, invitation=link, wait=wait)
+    submission = chosen.submit(file, columns=columns, invitation=link, beyond_budget=beyond_budget, wait=wait)
     if wait:
         output.event("done", submission=submission.number)
 
@@ -82,9 +85,9 @@ def forget(
     """Revoke a submission, delete its keys and stop serving it.
 
     The on-chain revocation asks other key holders to delete their keys too, which Hydra nodes do. It cannot erase
-    copies of public or already decrypted data. Revoking in the commit phase returns the bond, and in the reveal phase
-    forfeits it. After that, the data is still scored and delivered: others delete their keys one notice period after
-    the campaign ends, and `dataset renew` omits your items.
+    copies of public or already decrypted data. Until the campaign closes, revoking forfeits the pay and the bond. After
+    that, you keep both, and others delete their keys one notice period after the campaign ends. In either case, later
+    jobs and exports leave your items out.
 
     Example: hydra-node data forget 4294967299
     """

@@ -37,8 +37,9 @@ def wait(number: NumberArgument, client: Client) -> None:
 def cancel(number: NumberArgument, client: Client) -> None:
     """Cancel your job or campaign.
 
-    A job ends at once if training has not begun, and otherwise after a paid notice period. A campaign still scores and
-    pays what was already submitted. Also ends and refunds an overdue job or campaign, which validators normally do.
+    A job ends at once if training has not begun, and otherwise after a paid notice period. A campaign closes at once:
+    what was submitted is scored and paid, you get the dataset, and the rest is refunded. Also ends and refunds an
+    overdue job or campaign, which validators normally do.
 
     Example: hydra-node job cancel 2
     """
@@ -108,7 +109,7 @@ def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) 
     fields = {"number": status.number} | wanted | fields
     output.details("campaign", fields, currency)
     if status.invitations:
-        columns = ("key", "contributor", "used_items", "max_items", "paid_first")
+        columns = ("key", "contributor", "used_items", "max_items")
         rows = [[getattr(each, name) for name in columns] for each in status.invitations]
         output.table("invitations", columns, rows, "")
     if status.policy:

@@ -45,11 +45,17 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
-from hydra_node.roles.contributor.admission import commit_authorization, find_admission, redemption_message
+from hydra_node.roles.contributor.admission import (
+    commit_authorization,
+    find_admission,
+    redemption_message,
+    revoke_authorization,
+)
 from hydra_node.roles.contributor.submit import Opening, new_opening, prepare_items
 from hydra_node.web.cache import DocumentCache
 
@@ -60,15 +66,17 @@ RETRY_SECONDS = 5.0
 REFUSED_RETRY_SECONDS = 600
 """Pause of a step that the token has refused, for example because the contributor is on its blocklist."""
 CLOSING_SECONDS = 30
-"""Time before the end of a commit window from which a commitment might be mined too late."""
+"""Time before the close of a campaign from which a commitment might be mined too late."""
 MAX_CAMPAIGNS = 20
 MAX_LABELS = 1000
 FEE_DIVISOR = 3
 """Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
 CONCURRENCY = 32
-COMMIT_GAS = 400_000
+COMMIT_GAS = 450_000
 """The gas limit of a commitment. It is fixed, since a contributor's code could burn a block in its signature check."""
-SUBMISSION_GAS = 900_000
+REVOKE_GAS = 200_000
+"""The gas limit of a revocation, which is fixed for the same reason."""
+SUBMISSION_GAS = 950_000
 """The gas of one submission: approval, commitment, reveal, claim, permit, transfer and the bond's return."""
 
 
@@ -80,9 +88,12 @@ class RelayStage(StrEnum):
     REVEALED = auto()
     SCORED = auto()
     FAILED = auto()  # it was never committed
-    MISSED = auto()  # it was never revealed
+    MISSED = auto()  # it was not revealed in time
     REVOKED = auto()
     UNSCORED = auto()  # the campaign ended without a result
+
+
+_LOST = (RelayStage.FAILED, RelayStage.MISSED, RelayStage.REVOKED)  # the same items may then be submitted again
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +112,6 @@ class Relayed(Opening):
     sealed: int
     created_at: int
     invitation: str
-    promised_items: int
     redemption: bytes
     max_fee: int = 0
     gas: int = 0
@@ -110,7 +120,8 @@ class Relayed(Opening):
 
     @property
     def lot(self) -> Lot:
-        return Lot(self.commitment, self.item_count, self.invitation, self.promised_items, self.redemption)
+        """What is committed. All of its items must be guaranteed."""
+        return Lot(self.commitment, self.item_count, self.invitation, self.item_count, self.redemption)
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +140,7 @@ class _Progress:
 
     error: str = ""
     published: bool = False
+    erased: bool = False
     paid: bool = False
     pay_again_at: int = 0
 
@@ -165,7 +177,7 @@ class Relayer:
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
-        self._admission = threading.Lock()
+        self._admission = threading.RLock()
         self._progress = defaultdict[str, _Progress](_Progress)
         self._terms = partial(campaign_terms, client.history)
         self.now = 0
@@ -191,8 +203,8 @@ class Relayer:
         return examples_of(self._references, self._host.store, policy)
 
     def commit_end(self, campaign: int) -> int:
-        """Return the chain time at which a campaign's commit window closes."""
-        return lifecycle.job_state(self._history, campaign).work_end - self._terms(campaign).reveal_seconds
+        """Return the chain time at which a campaign closes."""
+        return lifecycle.job_state(self._history, campaign).work_end
 
     def pay_seconds(self, campaign: int) -> int | None:
         """Return the time until a campaign is expected to pay, if that can be told."""
@@ -205,6 +217,7 @@ class Relayer:
         progress = self._progress[submission.id]
         status: dict[str, Any] = {
             "stage": stage,
+            "revoked": bool(self._events(Revoked, submission)),
             "error": progress.error,
             "pay_seconds": self.pay_seconds(submission.campaign),
         }
@@ -230,10 +243,10 @@ class Relayer:
         is_allowed = not self._allowed or campaign in self._allowed
         return is_active and is_allowed and self.now + CLOSING_SECONDS < self.commit_end(campaign)
 
-    def _commit_event(self, each: Relayed) -> Committed | None:
+    def _commit_event(self, each: Relayed, *, final: bool = False) -> Committed | None:
         # Anyone may send the signed commitment first, or copy it under another name.
         events = self._history.find(
-            Committed, job_id=each.campaign, contributor=each.account, commitment=each.commitment
+            Committed, final=final, job_id=each.campaign, contributor=each.account, commitment=each.commitment
         )
         # The contributor can also commit a decoy, which must not hide the one that holds the gateway's bond.
         return min(events, key=lambda event: event.payer != self.client.address, default=None)
@@ -247,13 +260,14 @@ class Relayer:
 
     def _stage(self, submission: Relayed) -> RelayStage:
         job = lifecycle.job_state(self._history, submission.campaign)
-        if not self._number(submission):
+        committed = self._commit_event(submission)
+        if committed is None:
             is_late = job.ended_at or self.now >= self.commit_end(submission.campaign)
             return RelayStage.FAILED if is_late or self._progress[submission.id].error else RelayStage.QUEUED
-        if any(event.timestamp < job.work_end for event in self._events(Revoked, submission)):
+        if any(not event.deferred for event in self._events(Revoked, submission)):
             return RelayStage.REVOKED
         if not self._events(Revealed, submission):
-            return RelayStage.COMMITTED if self.now < job.work_end else RelayStage.MISSED
+            return RelayStage.COMMITTED if has_place(self._history, committed) else RelayStage.MISSED
         if final_result(self._history, submission.campaign):
             return RelayStage.SCORED
         return RelayStage.UNSCORED if job.ended_at else RelayStage.REVEALED
@@ -304,7 +318,6 @@ class Relayer:
             sealed=int(policy.sealed),
             created_at=self.now,
             invitation=lot.invitation,
-            promised_items=lot.promised_items,
             redemption=redemption,
         )
         authorization = commit_authorization(self.client, campaign, account, lot)
@@ -331,6 +344,38 @@ class Relayer:
             self._store.put(new.id, asdict(new))
             self.submissions = self.submissions | {new.id: new}  # other threads iterate without the lock
 
+    def revoke(self, campaign: int, account: str, commitment: bytes, signature: bytes) -> None:
+        """Revoke a submission at the gateway's expense, and return once that is mined. It is safe to repeat.
+
+        This needs only the chain, so it also works after the gateway has deleted its record.
+
+        Args:
+            campaign: Campaign ID.
+            account: The contributor's address.
+            commitment: The commitment that it signed.
+            signature: Its signature of `revoke_authorization`.
+
+        Raises:
+            RelayRefusedError: The signature is wrong, or no such submission was made through this gateway.
+            RevertedError: The registry refused.
+        """
+        if recover_typed_data_signer(revoke_authorization(self.client, campaign, commitment), signature) != account:
+            raise RelayRefusedError("the signature is not the contributor's", remedy="use the account that submitted")
+        self._history.refresh()
+        commits = self._history.find(Committed, job_id=campaign, contributor=account, commitment=commitment)
+        # Only what passed the budget once is paid for, or anybody could spend the gateway's gas.
+        relayed = {self._number(each) for each in self.submissions.values() if each.commitment == commitment}
+        own = [each for each in commits if each.payer == self.client.address or each.submission_id in relayed]
+        if not own:
+            raise RelayRefusedError(
+                "this gateway has not committed that submission", remedy="if you have just sent it, try again shortly"
+            )
+        number = own[0].submission_id
+        if has_place(self._history, own[0]) and not self._history.find(Revoked, submission_id=number):
+            call = self.client.submissions.call("revokeFor", number, signature, gas=REVOKE_GAS)
+            self.client.send(call, key=f"revoke-{number}-{commitment.hex()}")
+            self._history.refresh()
+
     def _link_key(self, campaign: int, account: str, redemption: bytes) -> str:
         if not redemption:
             return ""
@@ -350,7 +395,7 @@ class Relayer:
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
         for each, stage in stages:
-            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage is not RelayStage.FAILED:
+            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage not in _LOST:
                 raise RelayRefusedError("these items have already been submitted")
             if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
                 raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
@@ -377,6 +422,9 @@ class Relayer:
         invited = new.invitation != ZERO_ADDRESS
         if invited and any(each.invitation == new.invitation for each in ahead):
             raise RelayRefusedError("the invitation is being used by another account")
+        uninvited = sum(each.item_count for each in (*ahead, new) if each.invitation == ZERO_ADDRESS)
+        if not invited and uninvited > free_items(self._history, new.campaign):
+            raise RelayRefusedError("others came first, and the budget no longer covers all of these items")
         fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
         paid = self._history.find(Committed, job_id=new.campaign, payer=self.client.address)
         fees = sum(each.fee for each in paid) + sum(each.max_fee for each in ahead) + fee
@@ -467,12 +515,14 @@ class Relayer:
             progress = self._progress[each.id]
             if stage is RelayStage.QUEUED:
                 queued.append(each)
-            elif stage is RelayStage.COMMITTED and self.now >= self.commit_end(each.campaign):
+            elif stage is RelayStage.COMMITTED and self._commit_event(each, final=True) == self._commit_event(each):
                 due[each.id] = partial(each.reveal, self.client, self._number(each))
             elif stage in (RelayStage.REVEALED, RelayStage.SCORED) and not progress.published:
                 due[each.id] = partial(self._publish, each)
             elif until is not None and self.now > until + DAY_SECONDS:  # its charges last a day
                 due[each.id] = partial(self._delete, each)
+            elif stage is RelayStage.REVOKED and not progress.erased:
+                due[each.id] = partial(self._erase, each)
             elif stage is RelayStage.SCORED and not progress.paid and self.now >= progress.pay_again_at:
                 result = self._result(each.campaign)
                 if result:
@@ -483,6 +533,8 @@ class Relayer:
 
     def _commit_all(self, queued: Sequence[Relayed]) -> None:
         """Commit under one approval, so that the transactions can share a block."""
+        for campaign in {each.campaign for each in queued}:
+            expire_overdue(self.client, campaign)
         approval = actions.ensure_allowance(self.client, self.client.submissions.address, self._deposits(queued))
         with approval, ThreadPoolExecutor(CONCURRENCY, "commit") as pool:
             list(pool.map(self._commit, queued))
@@ -524,14 +576,20 @@ class Relayer:
                     token.permit(*permits.permit_arguments(each.account, spender, each.permit), key=f"permit-{each.id}")
             actions.require_moved(token.transfer_from(each.account, each.payout, balance, key=f"forward-{each.id}"))
 
-    def _delete(self, each: Relayed) -> None:
+    def _erase(self, each: Relayed) -> None:
+        """Delete a submission's data and keys, unless another one needs them."""
         with self._admission:
-            others = {key: other for key, other in self.submissions.items() if key != each.id}
-            if all(other.cid != each.cid for other in others.values()):
+            sharing = [other for other in self.submissions.values() if other.cid == each.cid and other.id != each.id]
+            if all(self._stage(other) in _LOST for other in sharing):
                 self._ring.forget(Cid.parse(each.cid), each.campaign)
                 self._host.store.discard(Cid.parse(each.cid))
+            self._progress[each.id].erased = True
+
+    def _delete(self, each: Relayed) -> None:
+        with self._admission:
+            self._erase(each)
             self._store.delete(each.id)
-            self.submissions = others
+            self.submissions = {key: other for key, other in self.submissions.items() if key != each.id}
             self._progress.pop(each.id, None)
 
 

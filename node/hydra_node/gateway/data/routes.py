@@ -146,9 +146,8 @@ class DataApi:
         return web.json_response(
             {
                 "invited": invitation is not None,
-                "paid_first": invitation is not None and invitation.paid_first,
                 "room": admission.room,
-                "promised_items": admission.promised_items,
+                "min_items": admission.min_items,
             }
         )
 

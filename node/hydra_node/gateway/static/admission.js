@@ -51,17 +51,12 @@ export function showAdmission(campaign, admission) {
 /** Throw if the `lot` that is to be signed has worse conditions than the visitor was `shown`. */
 export function requireAsShown(shown, lot) {
   const isStranger = BigInt(lot.invitation) === 0n;
-  if (isStranger && (shown.invited || lot.promisedItems > (shown.promised_items ?? 0))) {
+  if ((isStranger && shown.invited) || lot.minGuaranteed !== lot.itemCount) {
     throw new Error("The sponsor has just changed its invitations. Read the terms above, and submit again.");
   }
 }
 
-function describe({ refusal, invited, paid_first: isPaidFirst, room, promised_items: promised }) {
+function describe({ refusal, invited, room }) {
   if (refusal) return `You cannot submit: ${refusal}.`;
-  if (isPaidFirst) return `You are invited for up to ${room} items. You earn bonuses and are paid first.`;
-  const standing = invited
-    ? `You are invited for up to ${room} items, and earn bonuses if the reward lasts.`
-    : "Only invited contributors earn bonuses.";
-  if (!promised) return standing;
-  return `${standing} Up to ${promised} invited items are paid before yours, which can leave nothing.`;
+  return invited ? `You are invited for up to ${room} items.` : "Only invited contributors earn bonuses.";
 }

@@ -6,7 +6,7 @@ import * as viem from "./vendor/viem.js";
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
 const COMMIT_FIELDS =
   "uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation," +
-  "uint64 promisedItems,uint256 nonce,uint256 deadline";
+  "uint32 minGuaranteed,uint256 nonce,uint256 deadline";
 const store = viem.createStore();
 const changed = () => dispatchEvent(new Event("hydra-wallet"));
 const fields = (text) =>
@@ -131,8 +131,8 @@ export function contributor({
       const message = { jobId, contributor: address };
       return linkKey.signTypedData(typed(domain, "Redeem", "uint256 jobId,address contributor", message));
     },
-    async signCommit(jobId, { commitment, itemCount, invitation, promisedItems, nonce, deadline }) {
-      const lot = { commitment, itemCount, invitation, promisedItems };
+    async signCommit(jobId, { commitment, itemCount, invitation, minGuaranteed, nonce, deadline }) {
+      const lot = { commitment, itemCount, invitation, minGuaranteed };
       const commit = typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline });
       if (!connected) return local.signTypedData(commit);
       await selectChain(connected.client, chainId, publicRpc);

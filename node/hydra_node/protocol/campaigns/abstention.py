@@ -22,7 +22,7 @@ from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.view import RowView
 
 UNCHECKED_PERCENT = 50
-"""The most that strangers' unchecked items earn together, in percent of the reward that invited contributors leave."""
+"""The most that strangers' unchecked items earn together, in percent of the budget."""
 _ALWAYS_THIN, _NEVER_THIN = 5, 20  # examples
 _OUTNUMBERED = 3  # between those, a class is thin if the usual one has this many times its examples
 _SAMPLE = 1024  # texts

@@ -5,17 +5,19 @@ from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from hydra_node.chain.contracts.ceilings import Ceilings
+from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
 from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.protocol.campaigns.scores import MIN_SUBMISSIONS
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import InvalidTermsError
 
 FETCHES_PER_SECOND = 10
 LINK_BYTES_PER_SECOND = 2_500_000
 DEFAULT_MAX_ITEMS = 2000
+DEFAULT_MAX_SUBMISSIONS = 1024
 DEFAULT_MEMORY_BYTES = 4 * 2**30
 MAX_TOTAL_ITEMS = 2**20  # as in SubmissionRegistry
 PREFERRED_WINDOW = 1200
@@ -128,7 +130,7 @@ class Capacity:
         """Raise InvalidTermsError if a full campaign would overrun its window or the size of a report."""
         size = f"{self.max_submissions} submissions with {self.submitted_items} items"
         # The scoring report and the dataset's manifest are one block each.
-        report = 461 * self.max_submissions + 2 * self.submitted_items
+        report = 522 * self.max_submissions + 2 * self.submitted_items
         manifest = 300 * self.max_submissions + 5 * self.submitted_items
         if max(report, manifest) + 24 * self.view.classes + 2**16 > MAX_BLOCK_BYTES:
             raise InvalidTermsError(f"the scores of {size} do not fit in a report", remedy=_SMALLER)
@@ -149,10 +151,28 @@ def plan_capacity(empty: Capacity, wanted: int, window: int | None, ceilings: Ce
 
     Args:
         empty: The campaign so far. If its `max_items` is zero, one submission may take up to half of the room.
+            If its `max_submissions` is zero, the wanted items may arrive one by one, as far as the limits allow.
         wanted: The number of items that the reward pays for.
         window: The sponsor's window in seconds, if any. Room beyond LEAST_ROOM must fit it, or else PREFERRED_WINDOW.
         ceilings: The deployment's limits, which that further room must fit too.
     """
+    if empty.max_submissions:
+        return _plan_room(empty, wanted, window, ceilings)
+    # Fees rise steeply in the second half of the submissions, so honest contributors should need only the first.
+    submissions = min(LEAST_ROOM * wanted, DEFAULT_MAX_SUBMISSIONS)
+    while submissions > MIN_SUBMISSIONS:
+        capacity = _plan_room(replace(empty, max_submissions=submissions), wanted, window, ceilings)
+        try:
+            capacity.check(window or capacity.window)
+            capacity.check_ceilings(ceilings)
+        except (InvalidTermsError, JobTooLargeError):
+            submissions //= 2
+        else:
+            return capacity
+    return _plan_room(replace(empty, max_submissions=MIN_SUBMISSIONS), wanted, window, ceilings)
+
+
+def _plan_room(empty: Capacity, wanted: int, window: int | None, ceilings: Ceilings) -> Capacity:
     memory = min(DEFAULT_MEMORY_BYTES, ceilings.memory)
 
     def with_room(total: int) -> Capacity:

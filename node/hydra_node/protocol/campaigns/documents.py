@@ -37,11 +37,11 @@ def download_policy(
         raise InvalidPolicyError(
             f"a submission may have only {terms.max_items} items", expected=f"at least {MIN_ITEMS}"
         )
-    # A submission above the limit on chain could be committed but not revealed, which burns its bond.
+    # The chain's terms prevail, or a policy could advertise a price that validators do not pay.
     max_items = min(policy.max_items, terms.max_items)
     if policy.sealed:  # every box has the size of the largest item
         max_items = min(max_items, items.MAX_PAYLOAD_BYTES // (policy.view.item_bytes + items.OVERHEAD_BYTES))
-    return policy.replace(max_items=max_items)
+    return policy.replace(max_items=max_items, price_wei=terms.price)
 
 
 def download_scores(ipfs: IpfsClient, evidence_cid: str, timeout: float | None = FETCH_TIMEOUT) -> Scores:

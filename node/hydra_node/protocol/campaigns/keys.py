@@ -82,8 +82,8 @@ def get_access(client: ChainClient, job_id: int, wallet: str) -> ItemAccess:
 def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
     """Return whether a payload's keys must be destroyed at chain time `now`.
 
-    Several submissions can name one CID. Its keys remain while any of them is judged or delivered. Afterward only
-    submissions with the true items root count: a copier cannot compute it from the ciphertext.
+    Several submissions can name one CID. Its keys remain while any of them is judged or delivered. Afterward only the
+    contributor counts who first committed to the true items root, which a copier learns only from that reveal.
     """
     revoked = {event.submission_id: event.deferred for event in history.find(Revoked, job_id=record.job)}
     reveals = history.find(Revealed, job_id=record.job, cid=str(record.payload))
@@ -92,8 +92,9 @@ def is_revoked(history: EventStore, record: KeyRecord, now: int) -> bool:
     job = job_state(history, record.job)
     if not job.ended_at or now < job.ended_at + job.notice_seconds:
         return not any(revoked.get(event.submission_id, True) for event in reveals)
-    owners = [event for event in reveals if event.items_root == record.items_root] or reveals
-    return all(event.submission_id in revoked for event in owners)
+    genuine = [event for event in reveals if event.items_root == record.items_root] or reveals
+    owner = min(genuine, key=lambda event: event.submission_id).contributor
+    return all(event.submission_id in revoked for event in genuine if event.contributor == owner)
 
 
 def _largest(weights: Mapping[str, int]) -> set[str]:

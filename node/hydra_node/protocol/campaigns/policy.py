@@ -24,7 +24,7 @@ FLUENCY_TOKENS = 16
 """The tokens that a language model reads forward and backward, from a position that contributors cannot predict."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
-"""Minimum distinct items per submission. With fewer, items derived from other submissions cannot be detected."""
+"""Minimum distinct items in a stranger's submission. With fewer, items derived from others' cannot be detected."""
 FEE_ITEMS, TABLE_FEE_ITEMS = 4, 7
 """A stranger's submission burns the price of this many items, so that splitting one among wallets does not pay.
 

@@ -14,7 +14,7 @@ _MINUTE, _HOUR = 60, 3600
 
 
 def settling_seconds(window: int, appeal_seconds: int, finality_seconds: int) -> int:
-    """Return the time from the end of the reveal phase to the pay, for a full campaign.
+    """Return the time from the close of a campaign to its pay, if it is full.
 
     A phase of the vote ends as soon as every member has acted, so the vote takes little more than one scoring.
     """
@@ -46,5 +46,4 @@ def format_wait(seconds: int) -> str:
 def has_closed(client: ChainClient, campaign: int) -> bool:
     """Return whether it is too late to submit to a campaign, or to invite to it. Blocking."""
     job = client.escrow.job(campaign)
-    is_overdue = chain_time(client.rpc) >= client.submissions.deadlines(campaign).commit_end
-    return is_overdue or bool(job.canceled_at or job.ended_at)
+    return bool(job.ended_at) or chain_time(client.rpc) >= job.work_end

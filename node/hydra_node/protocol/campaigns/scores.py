@@ -11,7 +11,7 @@ from hydra_node.protocol.campaigns.coverage import GroupCounts
 from hydra_node.protocol.campaigns.wants import MAX_GROUPS
 from hydra_node.system.schema import Document
 
-MAX_SUBMISSIONS = 4096
+MIN_SUBMISSIONS, MAX_SUBMISSIONS = 64, 4096
 MAX_ITEMS = 100_000
 MAX_REASONS = 64
 Account = Annotated[str, Meta(pattern=r"^0x[0-9a-f]{40}\Z")]
@@ -23,9 +23,7 @@ class Standing(IntEnum):
     """Whether the sponsor vouched for a submission before it was committed."""
 
     STRANGER = 0
-    INVITED_LATE = 1
-    """Its bonuses count, but it is not paid first: a stranger had committed before it could know of the invitation."""
-    INVITED = 2
+    INVITED = 1
 
 
 class InvalidScoresError(HydraError):

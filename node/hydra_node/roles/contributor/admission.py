@@ -13,8 +13,10 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.documents import campaign_terms
-from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations, promised_items
+from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.queue import free_items
+from hydra_node.system.terminal import pluralize
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,49 +25,80 @@ class Admission:
 
     Attributes:
         invitation: None for a stranger.
-        room: The most items that the campaign and the invitation admit in one submission.
-        promised_items: The items that are paid first. A stranger's commitment fails if they have become more.
+        room: The most items in one submission.
+        guaranteed: How many of them the budget covers. A commitment fails if fewer of its items are covered by then.
         redemption: A link's signature of `redemption_message`.
     """
 
     invitation: CampaignInvitation | None
     room: int
-    promised_items: int
+    guaranteed: int
     redemption: bytes = b""
 
+    @property
+    def min_items(self) -> int:
+        """The fewest items in one submission."""
+        return 1 if self.invitation else MIN_ITEMS
+
     def require_room(self, item_count: int) -> None:
-        """Raise HydraError unless this many items fit."""
-        if item_count > self.room:
-            is_capped = self.invitation is not None and self.invitation.room == self.room
-            limit = "your invitation" if is_capped else "the campaign"
+        """Raise HydraError unless a submission may have this many items."""
+        if item_count < self.min_items:
             raise HydraError(
-                f"{limit} has room for {self.room} more items, not for {item_count}", remedy="submit fewer items"
+                f"the submission has {pluralize(item_count, 'item')}, too few to earn a reward",
+                expected=f"at least {self.min_items}",
+                remedy="collect more items and submit them together",
             )
+        if item_count <= self.room:
+            return
+        shortage = f"has room for {self.room} more items, not for {item_count}"
+        if self.invitation and self.invitation.room == self.room:
+            raise HydraError(f"your invitation {shortage}", remedy="submit fewer, or ask the sponsor for a larger one")
+        raise HydraError(f"the campaign {shortage}", remedy="submit fewer items")
 
     def lot(self, commitment: bytes, item_count: int) -> Lot:
         """Return the argument of the registry's `commit`. Raises HydraError."""
         self.require_room(item_count)
         key = self.invitation.key if self.invitation else ZERO_ADDRESS
-        return Lot(commitment, item_count, key, self.promised_items, self.redemption)
+        return Lot(commitment, item_count, key, min(item_count, self.guaranteed), self.redemption)
 
 
-def find_admission(history: EventStore, campaign: int, contributor: str, link_key: str = "") -> Admission:
-    """Return a contributor's conditions, given the address of its link's key, if any. Raises HydraError."""
+def find_admission(
+    history: EventStore, campaign: int, contributor: str, link_key: str = "", *, beyond_budget: bool = False
+) -> Admission:
+    """Return the conditions on which a contributor may commit.
+
+    Args:
+        history: The chain's events.
+        campaign: Campaign ID.
+        contributor: The contributor's address.
+        link_key: The address of its link's key, if it has a link.
+        beyond_budget: Whether a stranger's room includes items that are not guaranteed.
+
+    Raises:
+        HydraError: The contributor can submit nothing.
+    """
     terms = campaign_terms(history, campaign)
-    room = terms.max_total_items - committed_items(history, campaign)
-    if room < MIN_ITEMS or len(history.find(Committed, job_id=campaign)) >= terms.max_submissions:
-        raise HydraError(f"campaign {campaign} is full")
     used_keys = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
     known = invitations(history, campaign, [contributor, link_key, *used_keys])
     invitation = _choose_invitation(known, contributor, link_key)
+    room = min(terms.max_items, terms.max_total_items - committed_items(history, campaign))
+    has_slot = len(history.find(Committed, job_id=campaign)) < terms.max_submissions
+    if not has_slot or room < (1 if invitation else MIN_ITEMS):
+        raise HydraError(f"campaign {campaign} is full")
     if invitation:
         room = min(room, invitation.room)
-    elif terms.invited_only:
+        return Admission(invitation, room, guaranteed=room)
+    if terms.invited_only:
         raise HydraError(
             f"campaign {campaign} is by invitation only, and you have none with room left",
             remedy=f"ask its sponsor for a link, or to invite {contributor}",
         )
-    return Admission(invitation, min(room, terms.max_items), promised_items(history, campaign))
+    guaranteed = min(room, free_items(history, campaign))
+    if beyond_budget:
+        return Admission(None, room, guaranteed)
+    if guaranteed < MIN_ITEMS:
+        raise HydraError(f"the budget of campaign {campaign} is taken by those who came first")
+    return Admission(None, guaranteed, guaranteed)
 
 
 def _choose_invitation(
@@ -76,7 +109,7 @@ def _choose_invitation(
             "the invitation was revoked, or used by another account", remedy="ask the sponsor for a new one"
         )
     own = [each for each in known.values() if each.contributor == contributor or each.key == link_key]
-    usable = [each for each in own if each.room >= MIN_ITEMS]
+    usable = [each for each in own if each.room]
     return max(usable, key=lambda each: (each.key == link_key, each.room), default=None)
 
 
@@ -93,11 +126,18 @@ def commit_authorization(client: ChainClient, campaign: int, contributor: str, l
         ("commitment", "bytes32", "0x" + lot.commitment.hex()),
         ("itemCount", "uint32", lot.item_count),
         ("invitation", "address", lot.invitation),
-        ("promisedItems", "uint64", lot.promised_items),
+        ("minGuaranteed", "uint32", lot.min_guaranteed),
         ("nonce", "uint256", client.submissions.nonces(contributor)),
-        ("deadline", "uint256", client.submissions.deadlines(campaign).commit_end),
+        ("deadline", "uint256", client.escrow.job(campaign).work_end),
     ]
     return _typed_data(client, "Commit", message)
+
+
+def revoke_authorization(client: ChainClient, campaign: int, commitment: bytes) -> dict[str, Any]:
+    """Return the EIP-712 message with which a contributor lets anyone revoke one of its submissions."""
+    return _typed_data(
+        client, "Revoke", [("jobId", "uint256", campaign), ("commitment", "bytes32", "0x" + commitment.hex())]
+    )
 
 
 def _typed_data(client: ChainClient, primary: str, message: list[tuple[str, str, object]]) -> dict[str, Any]:

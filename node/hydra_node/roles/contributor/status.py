@@ -46,7 +46,7 @@ def statuses(session: Session) -> list[SubmissionStatus]:
     for number, each in projection.submissions.items():
         if each.contributor == address:
             state = submission_status(projection, number, now)
-            reveal_until = projection.campaigns[each.job_id].reveal_end if state == "committed" else None
+            reveal_until = each.reveal_by if state == "committed" else None
             claimed = projection.claimed.get((each.job_id, address), 0)
             is_pending = state in ("committed", "revealed")
             pay_at = expected_pay_at(client.history, each.job_id, now, finality) if is_pending else None
@@ -57,7 +57,8 @@ def statuses(session: Session) -> list[SubmissionStatus]:
 def submission_status(projection: Projection, submission: int, now: int) -> str:
     """Return a submission's one-word status at chain time `now`."""
     found = projection.submissions[submission]
-    if found.state is SubmissionState.COMMITTED and now >= projection.campaigns[found.job_id].reveal_end:
+    is_overdue = found.state is SubmissionState.COMMITTED and now >= found.reveal_by
+    if is_overdue or found.state is SubmissionState.EXPIRED:
         return "missed"
     result = projection.rewards.get(found.job_id)
     if found.state is SubmissionState.REVEALED and result:

@@ -1,18 +1,17 @@
-"""The contributor's path: commit, reveal, provide the data until it is scored, and claim the reward.
+"""The contributor's path: commit, reveal, provide the data until validators hold it, and claim the reward.
 
 Every step follows from the chain and from the `Opening`, so rerunning an interrupted submission resumes it. The salt
 and the keys derive from the wallet and the data, so that also works on another machine.
 
 A copy belongs to the earliest commitment, so a contributor first posts only a salted hash. It reveals the data's CID
-after the commit window has closed, when a copy would come too late.
+once that commitment is final, when no copy can get ahead of it.
 """
 
 import asyncio
 import hashlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,7 +23,6 @@ from hydra_node.chain.bindings import events
 from hydra_node.chain.bindings.structs import Job, Result
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.poller import Urgency
 from hydra_node.chain.enums import SubmissionState
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.secrets import SecretStore
@@ -50,11 +48,13 @@ from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
 from hydra_node.p2p.tasks import race
+from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.keys import KeyExchange
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
-from hydra_node.protocol.campaigns.scores import InvalidScoresError, submission_bit
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, reveal_deadline
+from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
 from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.roles.participant.documents import fetch_policy
@@ -64,7 +64,7 @@ from hydra_node.session.operation import if_interrupted
 log = logging.getLogger(__name__)
 
 
-RevealArgs = tuple[bytes, int, str, bytes, bytes]
+RevealArgs = tuple[bytes, int, str]
 """The arguments of the registry's `reveal` between the submission ID and the salt."""
 
 
@@ -78,14 +78,12 @@ class PreparedSubmission:
     payload: bytes
     items_root: bytes
     item_count: int
-    license_hash: bytes
-    consent_hash: bytes
     columns: tuple[Column, ...] = ()
     sealed: bool = False
     admission: Admission | None = None
 
     def reveal_args(self, cid: str) -> RevealArgs:
-        return (self.items_root, self.item_count, cid, self.license_hash, self.consent_hash)
+        return (self.items_root, self.item_count, cid)
 
     def encrypt(self, keys: sealing.Keys) -> bytes:
         """Return the payload for a sealed campaign. The same keys give the same bytes."""
@@ -99,14 +97,12 @@ class Opening:
     items_root: bytes
     item_count: int
     cid: str
-    license_hash: bytes
-    consent_hash: bytes
     salt: bytes
     commitment: bytes
 
     def reveal(self, client: ChainClient, submission: int) -> None:
         """Reveal the submission on chain. Blocking, and safe to repeat."""
-        revealed = (self.items_root, self.item_count, self.cid, self.license_hash, self.consent_hash)
+        revealed = (self.items_root, self.item_count, self.cid)
         client.submissions.reveal(submission, *revealed, self.salt, key=f"reveal-{submission}-{self.commitment.hex()}")
 
 
@@ -114,20 +110,12 @@ def prepare_items(policy: CampaignPolicy, found: Sequence[items.Item], name: str
     """Pack items, which errors call `name`. Raises HydraError or MalformedSubmissionError."""
     if len(found) > policy.max_items:
         raise HydraError(f"{name} has {len(found)} items", expected=f"at most {policy.max_items}")
-    if len(found) < MIN_ITEMS:
-        raise HydraError(
-            f"{name} has {len(found)} items, too few to earn a reward",
-            expected=f"at least {MIN_ITEMS} valid items (20 or more recommended)",
-            remedy="collect more items and submit them together",
-        )
     items.check(policy.columns, found)
     hashes = [items.item_hash(item) for item in found]
     return PreparedSubmission(
         payload=items.pack(found),
         items_root=merkle.root(hashes),
         item_count=len(found),
-        license_hash=hashlib.sha256(policy.license.encode()).digest(),
-        consent_hash=hashlib.sha256(policy.consent.encode()).digest(),
         columns=policy.columns,
         sealed=policy.sealed,
     )
@@ -140,8 +128,8 @@ def new_opening(client: ChainClient, campaign: int, contributor: str, revealed: 
 
 def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed: RevealArgs, salt: bytes) -> bytes:
     """Compute `SubmissionRegistry.commitmentOf` locally, since a call would disclose the CID to the RPC provider."""
-    root, count, cid, *hashes = revealed
-    content = keccak(encode(["bytes32", "uint32", *["bytes32"] * 3], [root, count, keccak(text=cid), *hashes]))
+    root, count, cid = revealed
+    content = keccak(encode(["bytes32", "uint32", "bytes32"], [root, count, keccak(text=cid)]))
     values = [client.deployment.chain_id, client.submissions.address, campaign, contributor, content, salt]
     return keccak(encode(["uint256", "address", "uint256", "address", "bytes32", "bytes32"], values))
 
@@ -183,26 +171,18 @@ class Submitter:
 
         Args:
             prepared: The result of `prepare_items`.
-            wait: If False, return after the reveal. A node must then go on serving the data.
+            wait: If False, return once a quorum of validators holds the data and its keys.
 
         Raises:
             JobEndedError: No committee accepted the campaign.
-            NotRevealedError: The reveal window has closed or the submission was revoked.
+            NotRevealedError: The submission was revoked, or not revealed in time.
         """
         submission, opening = await self._stake(prepared)
         submission = await self._deliver(submission, opening)
         if wait:
             await self._collect(submission)
-        return submission
-
-    async def commit(self, prepared: PreparedSubmission) -> int:
-        """Commit to a submission, and return its final ID. Unless the reveal is due already, a node must make it."""
-        _, opening = await self._stake(prepared)
-        submission = await self._wait_for_finality(opening)
-        start, _ = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
-        if await asyncio.to_thread(chain_time, self._client.rpc) >= start:
-            return await self._deliver(submission, opening)
-        await self._announce_reveal(submission, "keep this computer on; if it stops")
+        else:
+            await self._serve(submission)
         return submission
 
     async def resume(self, submission: int) -> Scored:
@@ -261,9 +241,9 @@ class Submitter:
         return self._commit_event(opening) is not None
 
     async def outcome(self, submission: int) -> Scored:
-        """Provide the data until the campaign ends, settle the bond, and return the result of `submission`."""
-        with if_interrupted(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
-            await race(self._follow_round(submission), repair_content(self._host, self._served))
+        """Wait until the campaign ends, settle the bond, and return the result of `submission`."""
+        await self._serve(submission)
+        await race(self._follow_round(submission), repair_content(self._host, self._served))
         await self._settle_bond(submission)
         outcome = await self._read(submission, final_result(self._client.history, self._campaign))
         self._report(outcome)
@@ -277,21 +257,23 @@ class Submitter:
         client.history.refresh()
         # Not the items' root, which the reveal publishes. Once the keys of a revoked submission are destroyed, even
         # the wallet must not restore them without the data.
-        content = hashlib.sha256(prepared.license_hash + prepared.consent_hash + prepared.payload).hexdigest()
-        revocations = 0
+        content = hashlib.sha256(prepared.payload).hexdigest()
+        earlier_attempts = 0
         while True:
-            attempt = f"{self._campaign}/{content}/{revocations}"
+            attempt = f"{self._campaign}/{content}/{earlier_attempts}"
             keys = sealing.Keys(master=client.derive_secret(f"data-key/{attempt}")) if prepared.sealed else None
             payload = prepared.encrypt(keys) if keys else prepared.payload
             revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
             salt = client.derive_secret(f"submission-salt/{attempt}")
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)
-            is_revoked = committed is not None and self._find(events.Revoked, submission_id=committed.submission_id)
-            # Revoked keys are never used again, so the same items then need a payload and a commitment of their own.
-            if not (keys and is_revoked):
+            if committed is None:
                 return payload, keys, opening
-            revocations += 1
+            # A lost place is not restored and revoked keys are never used again, so the items then start afresh.
+            is_revoked = self._find(events.Revoked, submission_id=committed.submission_id)
+            if has_place(client.history, committed) and not (keys and is_revoked):
+                return payload, keys, opening
+            earlier_attempts += 1
 
     def _name(self, opening: Opening) -> str:
         return f"job-{self._campaign}-{opening.commitment.hex()[:32]}"
@@ -301,6 +283,7 @@ class Submitter:
         submission = await self._find_submission(opening)
         kind = SubmissionCommitted if submission is None else SubmissionResumed
         if submission is None:
+            await asyncio.to_thread(expire_overdue, client, campaign)
             admission = admission or find_admission(client.history, campaign, client.address)
             lot = admission.lot(opening.commitment, opening.item_count)
             submission = await asyncio.to_thread(actions.commit_submission, client, campaign, lot)
@@ -324,34 +307,34 @@ class Submitter:
         committed = self._commit_event(opening)
         return committed.submission_id if committed else None
 
-    async def _wait_for_finality(self, opening: Opening) -> int:
-        """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber the submissions."""
+    async def _wait_for_finality(self, opening: Opening, deadline: int) -> int:
+        """Wait until the commitment is final, and return its ID. Until then, a reorg can renumber or drop it."""
 
         def when_final(_job: Job) -> events.Committed | None:
+            if self._client.history.now >= deadline and self._commit_event(opening) is None:
+                raise NotRevealedError("a reorg has undone the commitment", remedy="submit the data again")
             return self._commit_event(opening, final=True)
 
         committed = await lifecycle.wait_for(self._client, self._campaign, when_final, "the commitment was final")
         return committed.submission_id
 
-    async def _announce_reveal(self, submission: int, advice: str) -> RevealInterrupted:
-        """Report when the reveal is due, and return what to report after an interruption."""
-        start, end = await asyncio.to_thread(self._client.submissions.deadlines, self._campaign)
-        bond = campaign_terms(self._client.history, self._campaign).bond
-        again = f"rerun this command before {format_timestamp(end)}, or {self._describe_penalty()}"
-        text = f"reveal scheduled for {format_timestamp(start)}: {advice}, {again}"
-        self._report(RevealDue(text, start, end, bond, submission=submission))
-        text = f"to reveal submission {submission}, {again}"
-        return RevealInterrupted(text, start, end, bond, submission=submission)
+    def _deadline(self, submission: int) -> int:
+        history = self._client.history
+        committed = history.latest(events.Committed, submission_id=submission)
+        if committed is None:  # a reorg has just removed it, and it may return
+            return history.now + lifecycle.job_state(history, self._campaign).window
+        return reveal_deadline(history, committed)
 
     async def _reveal(self, submission: int, opening: Opening) -> int:
-        """Reveal a submission once that is allowed, and return its final ID."""
-        interrupted = await self._announce_reveal(submission, "keep this running; if it stops")
-        start = interrupted.reveal_from_at
-        with if_interrupted(self._report, interrupted):
-            updates = self._client.poller.subscribe()
-            while self._client.history.now < start:
-                await updates.next(Urgency.IDLE)
-            submission = await self._wait_for_finality(opening)
+        """Reveal a submission once its commitment is final, and return its final ID."""
+        deadline = self._deadline(submission)
+        bond = campaign_terms(self._client.history, self._campaign).bond
+        again = f"rerun this command before {format_timestamp(deadline)}, or {self._describe_penalty()}"
+        text = f"keep this running until validators hold the data; if it stops, {again}"
+        self._report(RevealDue(text, deadline, bond, submission=submission))
+        text = f"to reveal submission {submission}, {again}"
+        with if_interrupted(self._report, RevealInterrupted(text, deadline, bond, submission=submission)):
+            submission = await self._wait_for_finality(opening, deadline)
             await self._require_revealable(submission)
             await asyncio.to_thread(self._send_reveal, submission, opening)
         text = f"submission {submission} revealed as {opening.cid}"
@@ -372,10 +355,10 @@ class Submitter:
             raise NotRevealedError(f"submission {submission} was revoked")
         if self._find(events.Revealed, submission_id=submission):
             return
-        end = lifecycle.job_state(self._client.history, self._campaign).work_end
+        end = self._deadline(submission)
         if await asyncio.to_thread(chain_time, self._client.rpc) >= end:
-            ended = f"the reveal window for submission {submission} closed at {format_timestamp(end)}"
-            raise NotRevealedError(f"{ended}: {self._describe_penalty()}")
+            ended = f"submission {submission} had to be revealed before {format_timestamp(end)}"
+            raise NotRevealedError(f"{ended}: {self._describe_penalty()}", remedy="submit the data again")
 
     def _describe_penalty(self) -> str:
         bond = campaign_terms(self._client.history, self._campaign).bond
@@ -383,32 +366,33 @@ class Submitter:
 
     # The validators' round
 
-    async def _follow_round(self, submission: int) -> None:
-        """Wait for the campaign's end, reporting when the data is replicated and when a result can be appealed."""
+    async def _serve(self, submission: int) -> None:
+        """Provide the data until a quorum holds it, or until a vote has decided without waiting for that."""
 
-        async def until(probe: Callable[[], object]) -> Job:
-            return await lifecycle.wait_for(
-                self._client, self._campaign, lambda job: job if job.ended_at or probe() else None, "its end"
-            )
-
-        proposals = partial(self._find, events.ResultProposed, job_id=self._campaign)
-        job = await until(lambda: proposals() or self._is_held(submission))
-        if not job.ended_at and self._is_held(submission):
+        async def until_held() -> None:
+            await wait_until_held(self._host, self._client, self._campaign, submission)
             text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
             self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
-        job = await until(proposals)
-        if not job.ended_at:
-            await self._report_proposal(submission, proposals()[-1])
-        await until(lambda: False)
 
-    def _is_held(self, submission: int) -> bool:
-        """Return whether a quorum has reported that it holds the submission."""
-        for opened in self._find(events.VoteOpened, job_id=self._campaign):
-            reports = self._find(events.Reported, vote_id=opened.vote_id)
-            holders = [each for each in reports if int.from_bytes(each.holdings, "little") & submission_bit(submission)]
-            if sum(each.weight for each in holders) >= opened.vote.quorum:
-                return True
-        return False
+        with if_interrupted(self._report, Notice(_OFFLINE_HINT, Topic.INTERRUPTED, submission=submission)):
+            await race(until_held(), self._until_result(submission), repair_content(self._host, self._served))
+
+    async def _until_result(self, submission: int) -> Job:
+        """Wait until a result is proposed or the campaign ends. Raises NotRevealedError if it will not be scored."""
+
+        def when_decided(job: Job) -> Job | None:
+            if self._find(events.Revoked, submission_id=submission, deferred=False):
+                raise NotRevealedError(f"submission {submission} was revoked")
+            return job if job.ended_at or self._find(events.ResultProposed, job_id=self._campaign) else None
+
+        return await lifecycle.wait_for(self._client, self._campaign, when_decided, "its end")
+
+    async def _follow_round(self, submission: int) -> None:
+        """Wait for the campaign's end, and report a result while it can be appealed."""
+        job = await self._until_result(submission)
+        if not job.ended_at:
+            await self._report_proposal(submission, self._find(events.ResultProposed, job_id=self._campaign)[-1])
+        await lifecycle.wait_for(self._client, self._campaign, lambda job: job.ended_at, "its end")
 
     async def _report_proposal(self, submission: int, proposed: events.ResultProposed) -> None:
         try:
@@ -464,23 +448,24 @@ def publish_unless_sealed(host: Host, campaign: int, payload: Cid) -> None:
 
 
 def reveal_due(host: Host, client: ChainClient, campaign: int, after: float = 0) -> None:
-    """Reveal the stored commitments that this account paid for, `after` this fraction of the window. Blocking."""
+    """Reveal the final commitments that this account paid for, `after` this fraction of their time. Blocking."""
     secrets = SecretStore(host.directory / "secrets")
     history = client.history
     closed = {each.submission_id for each in history.find(events.Revealed, job_id=campaign)}
     closed |= {each.submission_id for each in history.find(events.Revoked, job_id=campaign)}
-    commits = history.find(events.Committed, job_id=campaign, payer=client.address)
-    waiting = {each.commitment: each.submission_id for each in commits if each.submission_id not in closed}
-    if not waiting:
+    window = lifecycle.job_state(history, campaign).window
+    due = {
+        each.commitment: each.submission_id
+        for each in history.find(events.Committed, final=True, job_id=campaign, payer=client.address)
+        if each.submission_id not in closed and after * window <= history.now - each.timestamp < window
+    }
+    if not due:
         return
-    end = lifecycle.job_state(history, campaign).work_end
-    start = end - campaign_terms(history, campaign).reveal_seconds
-    if start + after * (end - start) <= history.now < end:
-        for opening in _stored_openings(secrets, f"job-{campaign}-"):
-            if opening.commitment in waiting:
-                opening.reveal(client, waiting[opening.commitment])
-                history.refresh()  # or the next call would try again
-                publish_unless_sealed(host, campaign, Cid.parse(opening.cid))
+    for opening in _stored_openings(secrets, f"job-{campaign}-"):
+        if opening.commitment in due:
+            opening.reveal(client, due[opening.commitment])
+            history.refresh()  # or the next call would try again
+            publish_unless_sealed(host, campaign, Cid.parse(opening.cid))
 
 
 def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, submission: int) -> int:
@@ -496,7 +481,7 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
             f"{client.address} does not own submission {submission}", remedy=f"see: {client.command('data status')}"
         )
     job = commits[0].job_id
-    if client.submissions.submission(submission).state != SubmissionState.REVOKED:
+    if client.submissions.submission(submission).state in (SubmissionState.COMMITTED, SubmissionState.REVEALED):
         client.submissions.revoke(submission)
     ring = KeyRing(SecretStore(folder / KEYS_FOLDER))
     payloads = [Cid.parse(event.cid) for event in history.find(events.Revealed, submission_id=submission)]
@@ -507,7 +492,6 @@ def forget_submission(client: ChainClient, folder: Path, secrets: SecretStore, s
     destroyed = sum(ring.forget(payload, job) for payload in payloads)
     for payload in payloads:
         BlockStore(folder / "store").discard(payload)
-    actions.collect(client)  # the bond, if the commit window was still open
     return destroyed
 
 

@@ -9,7 +9,6 @@ from statistics import mode
 from hydra_node.chain.bindings.events import Revealed
 from hydra_node.chain.contracts.actions import max_submission_fee, submission_fee
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.rpc.clock import chain_time, format_timestamp
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.datasets.campaign_manifest import Manifest, save
@@ -23,7 +22,6 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import download_policy, download_scores, policy_source
-from hydra_node.protocol.campaigns.invitations import committed_items
 from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
@@ -43,7 +41,6 @@ from hydra_node.roles.participant.withdrawals import (
     network_name,
 )
 from hydra_node.session.node import WalletNode
-from hydra_node.session.registry import find_daemon
 from hydra_node.session.session import Session
 from hydra_node.system.terminal import pluralize
 
@@ -55,6 +52,7 @@ def submit(
     columns: ReadOptions,
     *,
     invitation: str,
+    beyond_budget: bool,
     wait: bool,
 ) -> int:
     """Commit to the data, unless that is done, and return the submission's number. See `Campaign.submit`."""
@@ -77,15 +75,10 @@ def submit(
     async def contribute(report: Listener) -> int:
         async with node.shared(client, campaign) as host:
             submitter = Submitter(host, client, node.secrets(), campaign, report)
-            if wait:
-                recovery = await recovery_for(client, host, campaign, report)
-                return await recovery.run(lambda: submitter.contribute(prepared))
-            service = find_daemon(node.folder)
-            if service and not service.unlocked:  # it could not sign the reveal, and the bond would be lost
-                number = await submitter.contribute(prepared, wait=False)
-            else:
-                number = await submitter.commit(prepared)
-            await asyncio.to_thread(node.hand_over, report, campaign, number)
+            recovery = await recovery_for(client, host, campaign, report)
+            number = await recovery.run(lambda: submitter.contribute(prepared, wait=wait))
+            if not wait:
+                await asyncio.to_thread(node.hand_over, report, campaign, number)
             return number
 
     with open_table(data, columns, session.note, publishes=True) as table:
@@ -94,8 +87,14 @@ def submit(
     if not is_committed:
         admission = _admit(client, campaign, link_key)
         admission.require_room(prepared.item_count)
+        if prepared.item_count > admission.guaranteed and not beyond_budget:
+            fewer = "submit that many, or " if admission.guaranteed >= admission.min_items else ""
+            raise HydraError(
+                f"the campaign's budget covers {admission.guaranteed} more items, not {prepared.item_count}",
+                remedy=f"{fewer}pass --beyond-budget to be paid for the rest only if earlier items are rejected",
+            )
         prepared = replace(prepared, admission=admission)
-        for line in _prospects(client, campaign, policy, admission):
+        for line in _prospects(client, campaign, policy, admission, prepared.item_count):
             session.note(line)
         invited = admission.invitation is not None
         session.confirm(_question(client, campaign, policy, prepared.item_count, invited=invited))
@@ -116,31 +115,34 @@ def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admis
     if has_closed(client, campaign):
         raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
     if link_key is None:
-        return find_admission(client.history, campaign, client.address)
-    admission = find_admission(client.history, campaign, client.address, link_key.address)
+        return find_admission(client.history, campaign, client.address, beyond_budget=True)
+    admission = find_admission(client.history, campaign, client.address, link_key.address, beyond_budget=True)
     return replace(admission, redemption=link_key.sign_typed_data(redemption_message(client, campaign, client.address)))
 
 
-def _prospects(client: ChainClient, campaign: int, policy: CampaignPolicy, admission: Admission) -> Iterator[str]:
+def _prospects(
+    client: ChainClient, campaign: int, policy: CampaignPolicy, admission: Admission, items: int
+) -> Iterator[str]:
     """Yield what a contributor should know about its pay before it commits."""
-    job = job_state(client.history, campaign)
     if policy.instructions:
         yield f"the sponsor writes: {' '.join(policy.instructions.split())}"
+    amount = client.currency.format
+    guaranteed = min(items, admission.guaranteed)
     yield (
-        f"an ordinary item earns up to {client.currency.format(policy.price_wei)}; "
-        f"{committed_items(client.history, campaign):,} of {policy.wanted_items(job.reward - job.validator_fee):,} "
-        "wanted items are submitted, and beyond that number the pay is shared"
+        f"an ordinary item earns up to {amount(policy.price_wei)}; {amount(guaranteed * policy.price_wei)} is set "
+        f"aside for {guaranteed:,} of your {pluralize(items, 'item')}, and nobody who comes later can take it"
     )
+    if guaranteed < items:
+        yield "the others are paid and kept only as far as those ahead of you leave something"
     invitation = admission.invitation
     if invitation:
-        yield f"you are invited for {invitation.room:,} more items, so your bonuses count while the reward lasts"
+        most = amount(invitation.max_items * policy.price_wei)
+        yield f"you are invited for {invitation.room:,} more items, and earn at most {most} in all, bonuses included"
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
-        yield f"items of thin classes and further languages share at most {UNCHECKED_PERCENT}% of the reward"
-    if admission.promised_items and not (invitation and invitation.paid_first):
         yield (
-            f"up to {admission.promised_items:,} items are promised to invited contributors; "
-            "they and their bonuses are paid before you, which can leave nothing"
+            "items that validators cannot check, as in thin classes and further languages, are not guaranteed: "
+            f"they are paid in order from {UNCHECKED_PERCENT}% of the budget"
         )
     now = chain_time(client.rpc)
     pay_at = expected_pay_at(client.history, campaign, now, finality_seconds(client))
@@ -194,7 +196,7 @@ def revoke(session: Session, number: int) -> None:
     """Revoke a submission and delete its keys, once the user has agreed. See `Submission.cancel`."""
     client, node = session.signer, WalletNode(session)
     session.confirm(
-        f"Revoke submission {number} and delete its keys for good? In the reveal phase, this costs the bond."
+        f"Revoke submission {number} and delete its keys for good? Until the campaign closes, this costs the bond."
     )
     count = forget_submission(client, node.folder, node.secrets(), number)
     text = f"submission {number} revoked; local keys deleted: {count}"

@@ -13,6 +13,7 @@ from hydra_node.protocol.campaigns.coverage import Coverage, GroupCounts, campai
 from hydra_node.protocol.campaigns.documents import download_scores
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitations
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.queue import free_items, wanted_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.claims import final_result
 from hydra_node.protocol.terms import finality_seconds
@@ -29,25 +30,24 @@ class CampaignStatus(EscrowStatus):
     Attributes:
         pay_expected_at: The Unix time by which the campaign should pay unless somebody appeals.
         submission_fee_wei: The least that a stranger's submission costs, besides its bond.
-        items_wanted: How many ordinary items the reward pays for, if the policy is known.
+        items_wanted: How many ordinary items the reward pays for.
         items_submitted: The items that contributors have committed to, out of at most `max_total_items`.
-        items_promised: The most items that invited contributors are paid for before anybody else.
+        items_free: How many items the budget can still guarantee to strangers or to new invitations.
         invitations: The invitations that are not revoked.
         policy: What the campaign asks for, or None if no peer provides that.
         coverage: The items of each class and wanted group: in the reference and, once scored, submitted and accepted.
     """
 
     commit_until_at: int
-    reveal_until_at: int
     pay_expected_at: int | None
     bond_wei: int
     submission_fee_wei: int
     max_submissions: int
     submissions: int
     revealed: int
-    items_wanted: int | None
+    items_wanted: int
     items_submitted: int
-    items_promised: int
+    items_free: int
     max_total_items: int
     invited_only: bool
     invitations: list[CampaignInvitation]
@@ -60,9 +60,7 @@ def campaign_status(session: Session, number: int) -> CampaignStatus:
     client = session.reader
     escrow = escrow_fields(client, number)
     terms = client.submissions.terms(number)
-    commit_end, reveal_end = client.submissions.deadlines(number)
     taken = client.submissions.intake(number)
-    budget = escrow["deposited_wei"] - escrow["validator_fee_wei"]
 
     async def fetch(report: Listener) -> tuple[CampaignPolicy | None, list[Coverage]]:
         async with WalletNode(session).ephemeral(client) as host:
@@ -74,17 +72,16 @@ def campaign_status(session: Session, number: int) -> CampaignStatus:
     policy, coverage = session.run(fetch)
     return CampaignStatus(
         **escrow,
-        commit_until_at=commit_end,
-        reveal_until_at=reveal_end,
+        commit_until_at=client.escrow.job(number).work_end,
         pay_expected_at=expected_pay_at(client.history, number, chain_time(client.rpc), finality_seconds(client)),
         bond_wei=terms.bond,
         submission_fee_wei=terms.stranger_fee,
         max_submissions=terms.max_submissions,
         submissions=taken.submissions,
         revealed=len(client.history.find(Revealed, job_id=number)),
-        items_wanted=policy.wanted_items(budget) if policy else None,
+        items_wanted=wanted_items(client.history, number),
         items_submitted=taken.item_count,
-        items_promised=taken.promised_items,
+        items_free=free_items(client.history, number),
         max_total_items=terms.max_total_items,
         invited_only=terms.invited_only,
         invitations=list(invitations(client.history, number).values()),

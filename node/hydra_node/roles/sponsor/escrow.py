@@ -71,6 +71,12 @@ def cancel(session: Session, number: int) -> None:
     if job.ended_at:
         refund = collect_refund(client, number)
         session.report(Refunded(f"{refund.message}; it has ended", refund.amount_wei, job=number))
+    elif job.kind == Kind.CAMPAIGN:
+        command = client.command(f"job wait {number}")
+        text = (
+            f"campaign {number} is closed; what was submitted is now scored and paid. For the dataset, run: {command}"
+        )
+        session.report(Deadline(text, Topic.CANCELED, job.work_end, job=number))
     else:
         session.report(describe_notice(job, number, "canceled"))
 

@@ -16,9 +16,9 @@ from typer.testing import CliRunner
 
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import TrainingOpened
-from hydra_node.chain.bindings.structs import CampaignTerms, Result
+from hydra_node.chain.bindings.structs import Result
 from hydra_node.chain.contracts.client import ChainClient
-from hydra_node.chain.contracts.projection import CampaignSummary, Projection, SubmissionSummary
+from hydra_node.chain.contracts.projection import Projection, SubmissionSummary
 from hydra_node.chain.enums import Kind, SubmissionState
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.cli.console.output import Output
@@ -109,9 +109,7 @@ def test_unbonded_stake_is_shown_as_withdrawable() -> None:
     ],
 )
 def test_submission_status(state: SubmissionState, now: int, penalties: list[int] | None, word: str) -> None:
-    terms = CampaignTerms(100, 1000, 64, 2 * 10**18, 2000, 1, invited_only=False)
-    held = Projection(campaigns={3: CampaignSummary(terms, commit_end=100, reveal_end=200)})
-    held.submissions[9] = SubmissionSummary(3, "0x", state)
+    held = Projection(submissions={9: SubmissionSummary(3, "0x", state, reveal_by=200)})
     if penalties is not None:
         held.rewards[3] = Result(bytes(32), 0, last=True, penalties=penalties, evidence_cid="")
     assert submission_status(held, 9, now) == word

@@ -16,6 +16,7 @@ from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
+from hydra_node.roles.contributor.admission import Admission
 from tests.support.items import array_view
 from tests.support.submissions import prepare
 
@@ -93,7 +94,7 @@ def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(HydraError, match="26 items"):
         prepare(POLICY, save(tmp_path / "many.npz", count=26))
     with pytest.raises(HydraError, match="too few to earn a reward"):
-        prepare(POLICY, save(tmp_path / "few.npz", count=11))
+        Admission(invitation=None, room=25, guaranteed=25).require_room(11)
     with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3))
     with pytest.raises(InvalidDataError):
@@ -141,6 +142,6 @@ def test_rejections_are_counted_by_reason() -> None:
 def test_a_limit_on_chain_below_the_smallest_submission_is_refused() -> None:
     ipfs = MagicMock(cat=lambda *_, **__: POLICY.canonical_bytes())
     job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=POLICY.digest())
-    assert download_policy(ipfs, MagicMock(max_items=12), job).max_items == 12
+    assert download_policy(ipfs, MagicMock(max_items=12, price=1), job).max_items == 12
     with pytest.raises(InvalidPolicyError, match="only 11 items"):
         download_policy(ipfs, MagicMock(max_items=11), job)

@@ -57,6 +57,7 @@ def revoked(submission: int, *, deferred: bool) -> ContractEvent:
 
 ACTIVE, SETTLED = job(State.ACTIVE), job(State.SETTLED)
 REVEALED = make_event(Revealed, job_id=1, submission_id=7, cid=str(PAYLOAD), items_root=ROOT)
+REPEAT = make_event(Revealed, job_id=1, submission_id=8, cid=str(PAYLOAD), items_root=ROOT, contributor=STRANGER)
 COPY = make_event(Revealed, job_id=1, submission_id=6, cid=str(PAYLOAD), items_root=bytes(32))
 JURY = make_event(VoteOpened, job_id=1, vote=SimpleNamespace(snapshot=5))
 WEIGHTS = [
@@ -97,6 +98,7 @@ def test_access_follows_the_chain(events: list[ContractEvent], wallet: str, acce
         ([revoked(7, deferred=True), SETTLED], NOTICE_END, True),
         ([COPY, revoked(6, deferred=False)], 0, False),
         ([COPY, revoked(6, deferred=True), SETTLED], NOTICE_END, False),
+        ([REPEAT, revoked(7, deferred=True), SETTLED], NOTICE_END, True),
         ([COPY, revoked(7, deferred=True), SETTLED], NOTICE_END, True),
     ],
 )

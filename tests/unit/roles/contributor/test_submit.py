@@ -3,11 +3,11 @@
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest.mock import ANY, MagicMock
+from unittest.mock import ANY, AsyncMock, MagicMock
 
 import pytest
 
-from hydra_node.chain.bindings.events import Committed, Revoked
+from hydra_node.chain.bindings.events import Committed, Revealed, Revoked
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.deployment import Deployment
@@ -21,7 +21,7 @@ from tests.support.events import FakeHistory, fast_poller
 
 WALLET = Wallet.create()
 PAYLOAD = items.pack([b"a"])
-SEALED = PreparedSubmission(PAYLOAD, bytes(32), 1, bytes(32), bytes(32), sealed=True)
+SEALED = PreparedSubmission(PAYLOAD, bytes(32), 1, sealed=True)
 
 
 def client_of(wallet: Wallet = WALLET, chain: int = 1, registry: str = "11") -> MagicMock:
@@ -43,6 +43,7 @@ async def test_another_machine_resumes_a_submission_unless_it_was_revoked(tmp_pa
     first = submitter_in(tmp_path / "old", client)._derive(SEALED)
     commitment = first[2].commitment
     client.history.emit(Committed, job_id=1, submission_id=5, contributor=client.address, commitment=commitment)
+    client.history.emit(Revealed, job_id=1, submission_id=5)
     restored = submitter_in(tmp_path / "new", client)
     assert await restored.is_committed(SEALED)
     assert restored._derive(SEALED) == first
@@ -59,7 +60,6 @@ def test_no_other_wallet_network_or_data_shares_a_salt_or_a_key(tmp_path: Path) 
         (client_of(Wallet.create()), SEALED),
         (client_of(chain=2), SEALED),
         (client_of(registry="22"), SEALED),
-        (client_of(), replace(SEALED, consent_hash=b"b" * 32)),
         (client_of(), replace(SEALED, payload=other_data)),
     ]
     derived = [submitter_in(tmp_path, client)._derive(prepared) for client, prepared in cases]
@@ -79,14 +79,17 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     client.derive_secret = WALLET.derive_secret
     client.history.find = find
     client.history.now = 10
+    client.command = str
     client.poller = fast_poller()
-    client.submissions.deadlines.return_value = (10, 20)
-    monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(work_end=20))
+    monkeypatch.setattr(lifecycle, "job_state", lambda *_: MagicMock(ended_at=0))
+    monkeypatch.setattr(submit, "has_place", lambda *_: True)
+    monkeypatch.setattr(submit, "reveal_deadline", lambda *_: 20)
+    monkeypatch.setattr(submit, "wait_until_held", AsyncMock())
     monkeypatch.setattr(submit, "campaign_terms", MagicMock())
     monkeypatch.setattr(submit, "chain_time", lambda _: 10)
     host = MagicMock(directory=tmp_path)
     host.ipfs.add = cid_of
     submitter = Submitter(host, client, SecretStore(tmp_path), 1, print)
 
-    assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1, bytes(32), bytes(32)), wait=False) == 2
+    assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1), wait=False) == 2
     assert client.submissions.reveal.call_args.args[0] == 2

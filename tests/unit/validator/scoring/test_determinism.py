@@ -55,7 +55,7 @@ def scored() -> list[CampaignScore]:
 
 def root_of(scores: list[CampaignScore]) -> str:
     about = report.ReportHeader(
-        chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21
+        chain_id=1, job_id=1, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**17
     )
     payloads = {i: report.PayloadRef(bytes(32), "cid") for i in range(10)}
     return " ".join(report.build(about, payloads, score)[1].root.hex() for score in scores)

@@ -1,45 +1,47 @@
-"""Items earn their price. When the budget runs short, the invited come first and the unchecked last."""
+"""Items are bought in the order of the queue, and at their full price."""
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.protocol.campaigns.scores import Standing
-from hydra_validator.scoring.pay import Claim, divide
-from hydra_validator.scoring.rule import ORDINARY
+from hydra_node.chain.bindings.events import Revealed, Revoked
+from hydra_validator.campaign.payloads import reveals_of
+from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide
+from hydra_validator.scoring.rule import BUCKETS, ORDINARY
+from tests.support.events import FakeHistory
+
+STRANGERS = st.builds(
+    Claim, st.lists(st.integers(0, ORDINARY), max_size=9), st.just(0), st.sets(st.integers(0, 8)), st.none()
+)
 
 
-def claim(standing: Standing, checked: int, unchecked: int = 0) -> Claim:
-    return Claim(standing, (checked + unchecked) * ORDINARY, unchecked * ORDINARY)
+def test_the_first_is_paid_in_full_and_items_beyond_the_budget_are_not_bought() -> None:
+    claims = [Claim([ORDINARY] * 8), Claim([ORDINARY, 0, ORDINARY, ORDINARY]), Claim([ORDINARY])]
+    assert divide(109, 10, claims) == [Purchase(80), Purchase(20, (3,)), Purchase(0, (0,))]
 
 
-ITEMS = st.integers(0, 2000)
-CLAIMS = st.lists(st.builds(claim, st.sampled_from(Standing), ITEMS, ITEMS), max_size=8)
+def test_bonuses_come_from_the_invitation_after_all_of_its_items() -> None:
+    place = InvitedPlace("key", 5)
+    claims = [Claim([BUCKETS] * 2, extra=500, invitation=place), Claim([ORDINARY] * 2, invitation=place)]
+    assert divide(1000, 10, claims) == [Purchase(30), Purchase(20)]
 
 
-def test_what_is_not_bought_is_not_paid_for() -> None:
-    assert divide(1000, 10, [claim(Standing.STRANGER, 12), claim(Standing.STRANGER, 0, 30)]) == [120, 300]
+def test_unchecked_items_take_half_of_the_budget_whoever_is_invited_later() -> None:
+    claims = [Claim([ORDINARY] * 6, unchecked=range(6))]
+    invited = Claim([ORDINARY] * 4, unchecked=range(4), invitation=InvitedPlace("key", 4))
+    assert divide(100, 10, claims) == [Purchase(50, (5,))]
+    assert divide(100, 10, [*claims, invited]) == [Purchase(50, (5,)), Purchase(40)]
 
 
-def test_a_flood_of_unchecked_items_gets_half_of_what_the_invited_leave() -> None:
-    claims = [claim(Standing.STRANGER, 0, 10**6), claim(Standing.STRANGER, 20), claim(Standing.INVITED, 0, 60)]
-    assert divide(1000, 10, claims) == [200, 200, 600]
+@given(st.integers(0, 500), st.integers(1, 70), st.lists(STRANGERS, max_size=6))
+def test_no_later_claim_changes_an_earlier_purchase(budget: int, price: int, claims: list[Claim]) -> None:
+    bought = divide(budget, price, claims)
+    assert bought[:-1] == divide(budget, price, claims[:-1])
+    assert sum(each.amount for each in bought) <= budget
 
 
-def test_a_sponsor_cannot_get_ahead_of_a_stranger_by_inviting_itself_later() -> None:
-    assert divide(1000, 10, [claim(Standing.STRANGER, 100), claim(Standing.INVITED_LATE, 100)]) == [500, 500]
-
-
-@given(st.integers(0, 10**6), st.integers(1, 1000), CLAIMS)
-def test_nobody_exceeds_its_price_or_takes_from_the_invited(budget: int, price: int, claims: list[Claim]) -> None:
-    paid = list(zip(claims, divide(budget, price, claims), strict=True))
-    assert sum(amount for _, amount in paid) <= budget
-    assert all(0 <= amount <= price * each.score // ORDINARY for each, amount in paid)
-    invited = [each for each in claims if each.standing is Standing.INVITED]
-    assert [amount for each, amount in paid if each in invited] == divide(budget, price, invited)
-
-
-def test_the_bonuses_of_a_late_invitation_take_nothing_from_strangers() -> None:
-    tenfold = Claim.of(Standing.INVITED_LATE, [2 * ORDINARY] * 20, extra=8 * ORDINARY * 20, unchecked=())
-    claims = [claim(Standing.STRANGER, 70), tenfold]
-    assert divide(1000, 10, claims) == [700, 300]
-    assert divide(5000, 10, claims) == [700, 2000]
+def test_repeating_a_reveal_does_not_inherit_a_revoked_payload() -> None:
+    history = FakeHistory()
+    for number, who in ((2, "eve"), (1, "ada"), (3, "ada")):
+        history.emit(Revealed, job_id=1, submission_id=number, contributor=who, cid="bafy", items_root=b"root")
+    history.emit(Revoked, job_id=1, submission_id=1, deferred=False)
+    assert [(each.id, each.copies_revoked) for each in reveals_of(history, 1)] == [(2, True), (3, False)]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-import hashlib
 import io
 import tarfile
 import zipfile
@@ -48,9 +47,8 @@ POLICY = CampaignPolicy(
 )
 
 
-def revealed(found: tuple[items.Item, ...], count: int | None = None, license_name: str = "CC0-1.0") -> Reveal:
-    hashes = (hashlib.sha256(text.encode()).digest() for text in (license_name, POLICY.consent))
-    return Reveal(1, "", merkle.root([items.item_hash(item) for item in found]), count or len(found), "no CID", *hashes)
+def revealed(found: tuple[items.Item, ...], count: int | None = None) -> Reveal:
+    return Reveal(1, "", merkle.root([items.item_hash(item) for item in found]), count or len(found), "no CID")
 
 
 def payloads(host: Any, stall_seconds: float = 30) -> Payloads:
@@ -122,7 +120,7 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     ("event", "reason"),
     [
         (revealed(GOOD, count=10**9), "too-many-items"),
-        (revealed(GOOD, license_name="mine"), "license-not-accepted"),
+        (replace(revealed(GOOD), copies_revoked=True), "copy-of-a-revoked-submission"),
         (replace(revealed(GOOD), cid=str(Cid.of(Multicodec.DAG_CBOR, b""))), "payload-malformed"),
     ],
 )

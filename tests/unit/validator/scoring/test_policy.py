@@ -8,6 +8,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_validator.scoring import report
+from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.rule import REASONS
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore, Tally, score_campaign
 from tests.support.items import raw_item
@@ -38,11 +39,13 @@ def test_an_item_earns_the_best_extra_of_its_groups_however_small() -> None:
         entries.append(tally.add(verdicts, [raw_item(bytes(64), label)] * 21))
     score = CampaignScore(tuple(entries), tally.groups([raw_item(bytes(64), 7)] * 2))
     about = report.ReportHeader(
-        chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy", price=10**21
+        chain_id=1, job_id=1, round_id=1, budget=3520, seed=bytes(32), reference="bafy", price=32
     )
-    document, tree = report.build(about, dict.fromkeys((4, 7, 3), report.PayloadRef(bytes(32), "cid")), score)
+    document, tree = report.build(
+        about, dict.fromkeys((4, 7, 3), report.PayloadRef(bytes(32), "cid", InvitedPlace("0x" + "1" * 40, 100))), score
+    )
     found = report.verify(document, tree.root, tree.total)
-    assert [entry.amount for entry in found.submissions] == [1000, 1020, 1500]
+    assert [entry.amount for entry in found.submissions] == [700, 714, 1050]
     assert found.groups[-2:] == ((10, 0, 21, 20), (11, 1, 42, 40))
     document["submissions"][0]["extra"] = 10**6
     with pytest.raises(InvalidScoresError, match="extra score"):

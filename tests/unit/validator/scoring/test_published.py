@@ -15,7 +15,7 @@ def test_the_report_adds_up() -> None:
     campaign = cast(1)
     score = score_campaign(campaign.reference, campaign.submissions, VIEW, seed=seed_of(BLOCK, 3))
     about = report.ReportHeader(
-        chain_id=1, job_id=3, round_id=1, budget=10**21, seed=BLOCK, reference="bafy", price=10**21
+        chain_id=1, job_id=3, round_id=1, budget=10**21, seed=BLOCK, reference="bafy", price=10**17
     )
     payloads = {each.submission_id: report.PayloadRef(bytes(32), "cid") for each in campaign.submissions}
     document, tree = report.build(about, payloads, score)

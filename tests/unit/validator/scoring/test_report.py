@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import copy
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -14,12 +15,15 @@ from hydra_node.chain.rewards import leaf as hash_leaf
 from hydra_node.ipfs.ipld import dag
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Standing
 from hydra_validator.rewards import split
+from hydra_validator.scoring.pay import InvitedPlace
 from hydra_validator.scoring.report import PayloadRef, ReportHeader, build, verify
 from hydra_validator.scoring.score import CampaignScore, SubmissionScore
 from tests.support.chain.merkle import verify as verify_proof
 
 ALICE, BOB = "0x" + "aA" * 20, "0x" + "bb" * 20
-ABOUT = ReportHeader(chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=10**21)
+ABOUT = ReportHeader(
+    chain_id=1337, job_id=3, round_id=1, budget=10**21, seed=bytes(32), reference="bafy", price=32 * 10**18
+)
 
 
 def scored(submission_id: int, who: str, *buckets: int) -> SubmissionScore:
@@ -35,7 +39,7 @@ SCORE = CampaignScore(
         SubmissionScore(4, BOB, (), (), "payload-unavailable"),
     )
 )
-PAYLOADS = {i: PayloadRef(bytes([i]) * 32, f"cid{i}") for i in range(1, 5)}
+PAYLOADS = {i: PayloadRef(bytes([i]) * 32, f"cid{i}", InvitedPlace(BOB, 10)) for i in range(1, 5)}
 
 
 def made() -> tuple[Any, RewardTree]:
@@ -46,10 +50,19 @@ def made() -> tuple[Any, RewardTree]:
 def test_a_report_survives_the_store_and_verifies() -> None:
     document, tree = made()
     report = verify(document, tree.root, tree.total)
-    assert [int(entry.amount) for entry in report.submissions] == [
-        10**21 * 76 // 86, 10**21 * 3 // 86, 10**21 * 7 // 86, 0,
-    ]  # fmt: skip
+    assert [int(entry.amount) for entry in report.submissions] == [76 * 10**18, 3 * 10**18, 7 * 10**18, 0]
     assert tree.total == sum(int(entry.amount) for entry in report.submissions) <= ABOUT.budget
+
+
+def test_items_beyond_the_budget_are_not_accepted() -> None:
+    score = CampaignScore((SubmissionScore(1, BOB, (32, 32, 32), ("",) * 3, ""),))
+    document, tree = build(replace(ABOUT, budget=2 * ABOUT.price), {1: PayloadRef(bytes(32), "cid")}, score)
+    report = verify(document, tree.root, tree.total)
+    assert report.of(1).accepted == (0, 1)
+    assert report.explain(report.of(1)) == "1 over budget"
+    document["submissions"][0] |= {"buckets": bytes([32] * 3), "reasons": bytes(3)}
+    with pytest.raises(InvalidScoresError, match="not paid"):
+        verify(document, tree.root, tree.total)
 
 
 def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
@@ -74,13 +87,14 @@ def test_every_leaf_has_a_proof_that_the_chain_accepts() -> None:
         (("submissions", 2, "items_root"), bytes(32)),
         (("leaves", 0, "cumulative"), "5"),
         (("leaves", 0, "account"), "nobody"),
-        (("submissions", 0, "standing"), 0),
+        (("submissions", 0, "invitation"), None),
         (("submissions", 1, "reasons"), bytes([0, 1])),
         (("total",), "5"),
         (("job",), "9" * 80),
         (("submissions", 0, "id"), "9" * 80),
         (("job",), 4),
-        (("budget",), str(10**22)),
+        (("price",), str(10**18)),
+        (("price",), "0"),
         (("version",), 2),
         (("submissions",), None),
     ],

@@ -35,7 +35,6 @@ from hydra_node.protocol.terms import (
     check_campaign,
     default_bond,
     default_fee,
-    default_reveal_seconds,
     default_window,
     finality_seconds,
 )
@@ -103,7 +102,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     languages, models = reference.plan_checks(session.note, view, examples, declared, request)
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
-    empty = Capacity(view, len(examples), request.max_submissions, request.max_items or 0, sizes)
+    empty = Capacity(view, len(examples), request.max_submissions or 0, request.max_items or 0, sizes)
     offer, terms, price = quote_campaign(client, request, empty, len(prompts or ()))
     decided = {
         "max_items": terms.max_items,
@@ -189,15 +188,14 @@ def quote_campaign(
     fee = default_fee(client, reward) if request.validator_fee == "" else parse(str(request.validator_fee))
     bond = default_bond(client) if request.bond == "" else parse(str(request.bond))
     window = request.window or default_window(client, capacity.window)
-    reveal_seconds = request.reveal_seconds or default_reveal_seconds(client, request.commit_seconds)
-    offer = Offer(reward, fee, request.commit_seconds + reveal_seconds, window)
+    offer = Offer(reward, fee, request.commit_seconds, window)
     price = max(1, (reward - fee) // wanted)
     fee_items = TABLE_FEE_ITEMS if empty.view.modality == "tabular" else FEE_ITEMS
     stranger_fee = min(fee_items * price, reward // STRANGER_FEE_DIVISOR)
     terms = CampaignTerms(
-        reveal_seconds=reveal_seconds,
+        price=price,
         max_items=capacity.max_items,
-        max_submissions=request.max_submissions,
+        max_submissions=capacity.max_submissions,
         bond=bond,
         max_total_items=capacity.max_total_items,
         stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
@@ -234,11 +232,11 @@ def _note_reference(session: Session, policy: CampaignPolicy, examples: Sequence
         reference.warn_of_pixel_scale(session.report, arrays / first.scale)
 
 
-def seconds_until_pay(client: ChainClient, offer: Offer, terms: CampaignTerms) -> int:
-    """Return how long after the end of the commit phase a full campaign with these terms is expected to pay."""
+def seconds_until_pay(client: ChainClient, offer: Offer) -> int:
+    """Return how long after its close a full campaign with these terms is expected to pay."""
     limits = client.escrow.limits()
     appeal_seconds = limits.appeal_seconds + limits.appeal_windows * offer.window
-    return terms.reveal_seconds + settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
+    return settling_seconds(offer.window, appeal_seconds, finality_seconds(client))
 
 
 def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: CampaignTerms, price: int) -> None:
@@ -251,10 +249,12 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
     if terms.invited_only:
         session.note("only invited people can contribute (see: hydra-node campaign invite); --open admits anybody")
     else:
-        session.note(f"an uninvited contributor pays {amount(terms.stranger_fee)} a submission, and earns no bonus")
+        session.note(
+            f"an uninvited contributor pays {amount(terms.stranger_fee)} or more a submission, and earns no bonus"
+        )
     session.note(
-        f"it is open for {format_wait(offer.duration - terms.reveal_seconds)}; the pay and your dataset follow within "
-        f"about {format_wait(seconds_until_pay(client, offer, terms))}"
+        f"it is open for {format_wait(offer.duration)}; the pay and your dataset follow within "
+        f"about {format_wait(seconds_until_pay(client, offer))}"
     )
     session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)

@@ -6,36 +6,56 @@ from dataclasses import replace
 from hydra_node.chain.bindings.events import Invited
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.errors import HydraError
-from hydra_node.events import Listener, Note, Notice, Topic
+from hydra_node.events import Listener, Note
+from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, invitation_of
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS
+from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, wanted_items
 from hydra_node.protocol.campaigns.schedule import has_closed
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.session.session import Session
 
 _KEYS_PER_TRANSACTION = 100
+USUAL_GROUP = 30
+"""An invitation that is made by itself leaves enough of the budget for this many in all, as for a class."""
 
 
 def invite(
-    client: ChainClient,
-    campaign: int,
-    keys: Sequence[str],
-    report: Listener,
-    *,
-    max_items: int | None = None,
-    is_link: bool = False,
+    client: ChainClient, campaign: int, keys: Sequence[str], max_items: int, *, is_link: bool = False
 ) -> list[CampaignInvitation]:
-    """Invite keys in one transaction, by default each for one full submission. Raises HydraError."""
-    if max_items is None:
-        max_items = client.submissions.terms(campaign).max_items
-    if max_items < MIN_ITEMS:
-        raise HydraError(f"no submission fits an invitation for {max_items} items", expected=f"at least {MIN_ITEMS}")
+    """Invite keys in one transaction, each for `max_items` items. Raises HydraError."""
+    expire_overdue(client, campaign)
+    free = free_items(client.history, campaign)
+    needed = len(keys) * max_items
+    if needed > free:
+        raise HydraError(
+            f"the budget of campaign {campaign} covers {free:,} more items, not {needed:,}",
+            remedy="invite for fewer items, revoke unused invitations, or open another campaign",
+        )
     receipt = client.submissions.invite(campaign, keys, max_items, is_link)
-    made = [invitation_of(event) for event in receipt.events if isinstance(event, Invited)]
-    if not all(each.paid_first for each in made):
-        text = "a stranger has already committed, so new invitations are not paid first, and their bonuses last"
-        report(Notice(text, Topic.INVITED_LATE, job=campaign))
-    return made
+    return [invitation_of(event) for event in receipt.events if isinstance(event, Invited)]
+
+
+def _equal_share(client: ChainClient, campaign: int, people: int) -> int:
+    """Divide the free items among `people`. Strangers, if they are admitted, together count as one more."""
+    client.history.refresh()
+    shares = people if campaign_terms(client.history, campaign).invited_only else people + 1
+    return max(1, free_items(client.history, campaign) // shares)
+
+
+def invite_group(
+    session: Session, campaign: int, count: int, max_items: int | None, gateway: str
+) -> list[CampaignInvitation]:
+    """Make `count` links. See `Campaign.invite_group`."""
+    # With a second transaction, a failure could lose the secrets of links that already hold a place.
+    if not 1 <= count <= _KEYS_PER_TRANSACTION:
+        raise HydraError(f"cannot make {count} links at once", expected=f"1 to {_KEYS_PER_TRANSACTION}")
+    client = session.signer
+    if max_items is None:
+        max_items = _equal_share(client, campaign, count)
+    links = [new_link(campaign, gateway) for _ in range(count)]
+    keys = [key_of(link, campaign).address for link in links]
+    made = invite(client, campaign, keys, max_items, is_link=True)
+    return [replace(invitation, link=link) for invitation, link in zip(made, links, strict=True)]
 
 
 def invite_one(
@@ -44,11 +64,13 @@ def invite_one(
     """Invite an address or, without one, whoever first uses a new link. See `Campaign.invite`."""
     if address is not None and gateway:
         raise HydraError("only a link opens a gateway", remedy="leave out the address or the gateway")
-    link = new_link(campaign, gateway) if address is None else ""
-    key = key_of(link, campaign).address if address is None else session.address_of(address)
-    client, report = session.signer, session.report
-    (made,) = invite(client, campaign, [key], report, max_items=max_items, is_link=bool(link))
-    return replace(made, link=link)
+    client = session.signer
+    if max_items is None:
+        client.history.refresh()
+        max_items = max(1, wanted_items(client.history, campaign) // USUAL_GROUP)
+    if address is None:
+        return invite_group(session, campaign, 1, max_items, gateway)[0]
+    return invite(client, campaign, [session.address_of(address)], max_items)[0]
 
 
 def invite_once(client: ChainClient, campaign: int, addresses: Sequence[str], report: Listener) -> None:
@@ -58,9 +80,15 @@ def invite_once(client: ChainClient, campaign: int, addresses: Sequence[str], re
     client.history.refresh()
     known = {event.invitation for event in client.history.find(Invited, job_id=campaign)}
     missing = [each for each in addresses if each not in known]
-    if missing and has_closed(client, campaign):
+    if not missing:
+        return
+    if has_closed(client, campaign):
         report(Note(f"the campaign closed before these were invited: {', '.join(missing)}"))
         return
+    if free_items(client.history, campaign) < len(missing):
+        report(Note(f"the campaign's budget does not cover invitations for these: {', '.join(missing)}"))
+        return
+    share = _equal_share(client, campaign, len(missing))
     for start in range(0, len(missing), _KEYS_PER_TRANSACTION):
-        for each in invite(client, campaign, missing[start : start + _KEYS_PER_TRANSACTION], report):
+        for each in invite(client, campaign, missing[start : start + _KEYS_PER_TRANSACTION], share):
             report(Note(f"invited {each.contributor} for up to {each.max_items:,} items"))

@@ -9,7 +9,7 @@ from msgspec import Meta
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import InvalidOptionError
 from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS
+from hydra_node.protocol.campaigns.scores import MAX_SUBMISSIONS, MIN_SUBMISSIONS
 from hydra_node.roles.participant.account import Amount
 from hydra_node.system.options import COMMON, Flag, Options
 
@@ -74,20 +74,20 @@ class CampaignRequest(ScoringOptions):
     """How many items you want. An ordinary one earns the reward, less the validators' fee, divided by this number.
     Default: the number of prompts or else of reference items, or 100 if that is more."""
     invite: Annotated[Sequence[str], COMMON] = ()
-    """Addresses or wallet names of contributors that you trust."""
+    """Addresses or wallet names of contributors that you trust. Each gets an equal share of `items`, and so do all
+    strangers together."""
     invited_only: Annotated[bool | None, Flag("--invited-only/--open")] = None
     """Accept submissions only from invited contributors, or from anybody. Default: open, unless validators cannot
     check a column or there are prompts."""
     max_items: Annotated[int | None, Meta(ge=MIN_ITEMS)] = None
     """The most items in a submission. Default: by their size."""
-    max_submissions: Annotated[int, Meta(ge=64, le=MAX_SUBMISSIONS)] = 64
-    """The most submissions that the campaign takes. Fees rise steeply toward this number."""
+    max_submissions: Annotated[int | None, Meta(ge=MIN_SUBMISSIONS, le=MAX_SUBMISSIONS)] = None
+    """The most submissions that the campaign takes. Fees rise steeply toward this number. Default: twice `items`, up
+    to 1,024."""
     bond: Amount = ""
     """Deposit for a submission. Default: 2 tokens (testnet: 0.2)."""
     commit_seconds: Annotated[int, Meta(ge=1), COMMON] = 3600
-    """For how long contributors can submit."""
-    reveal_seconds: Annotated[int | None, Meta(ge=1)] = None
-    """Length of the phase in which contributors' nodes reveal the data. Default: by `commit_seconds`."""
+    """For how long contributors can submit. Canceling the campaign closes it sooner."""
     window: Annotated[int | None, Meta(ge=1)] = None
     """Seconds per phase of the validators' vote. Default: by the campaign's size."""
     validator_fee: Amount = ""

@@ -1,0 +1,82 @@
+"""How a contributor learns that it may go offline (protocol `custody/1`).
+
+A request is a submission's ID, and the response says whether the validator holds its data and keys. Members have
+bound their peer keys on chain, so the connection authenticates the answer. A vote leaves a submission out only if a
+quorum lacks it, which cannot happen while another quorum holds it.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable
+
+from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
+from hydra_node.chain.contracts.client import ChainClient
+from hydra_node.p2p.errors import MalformedFrameError, PeerError
+from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import PeerId
+from hydra_node.p2p.tasks import cancel_all
+from hydra_node.p2p.transport.frames import Message
+from hydra_node.protocol.jobs.registration import committee_peers
+
+log = logging.getLogger(__name__)
+
+PROTOCOL = "custody/1"
+REQUEST_TIMEOUT = 10.0
+RETRY_INTERVAL = 1.0
+_ID_BYTES = 32
+_HELD, _LACKING = b"\1", b"\0"
+
+
+class Custody:
+    """A validator's side of the protocol.
+
+    Attributes:
+        campaigns: For each running campaign, a function that tells whether the submission with an ID is held.
+    """
+
+    def __init__(self) -> None:
+        self.campaigns: dict[int, Callable[[int], bool]] = {}
+
+    def serve(self, host: Host) -> None:
+        """Answer the requests that reach `host`."""
+        host.node.handle(PROTOCOL, self._respond)
+
+    async def _respond(self, _peer: PeerId, message: Message) -> Message:
+        if len(message.body) != _ID_BYTES:
+            raise MalformedFrameError(f"a custody request has {len(message.body)} bytes, not {_ID_BYTES}")
+        submission = int.from_bytes(message.body)
+        is_held = self.campaigns.get(submission >> 32)
+        return Message(_HELD if is_held and is_held(submission) else _LACKING)
+
+
+async def wait_until_held(host: Host, client: ChainClient, campaign: int, submission: int) -> None:
+    """Return once a quorum of a campaign's committee holds a revealed submission. There is no timeout."""
+    committee = client.history.find(CommitteeDrawn, job_id=campaign)[-1].committee
+    asking: dict[str, asyncio.Task[bool]] = {}
+    try:
+        while True:
+            # Each member has its own request, so that a silent one delays nobody. Members may also accept late.
+            peers = await asyncio.to_thread(committee_peers, client, campaign)
+            weight = 0
+            for member in client.history.find(Accepted, job_id=campaign, draw=committee.draw):
+                request = asking.get(member.validator)
+                if request and not request.done():
+                    continue
+                if request and request.result():
+                    weight += member.weight
+                elif member.validator in peers:
+                    asking[member.validator] = asyncio.create_task(_holds(host, peers[member.validator], submission))
+            if weight >= committee.quorum:
+                return
+            await asyncio.sleep(RETRY_INTERVAL)
+    finally:
+        await cancel_all(list(asking.values()))
+
+
+async def _holds(host: Host, peer: PeerId, submission: int) -> bool:
+    try:
+        response = await host.node.request(peer, PROTOCOL, submission.to_bytes(_ID_BYTES), timeout=REQUEST_TIMEOUT)
+    except PeerError as error:
+        log.debug("custody request to %s failed: %s", peer, error)
+        return False
+    return response.body == _HELD
