@@ -101,7 +101,7 @@ class Capacity:
         encoding = _PHOTO_SECONDS if self.view.is_picture else 3e-6 * self._width
         per_item = 1e-3 + decoding + encoding + per_label + self.model_seconds
         if self.view.modality == "text":
-            per_item += _SECONDS_PER_TEXT_BYTE * self.view.text_bytes
+            per_item += _SECONDS_PER_TEXT_BYTE * self.view.item_bytes
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0

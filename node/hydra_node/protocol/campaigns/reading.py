@@ -89,7 +89,7 @@ def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, it
     if table.count > items.MAX_ITEMS:
         raise InvalidDataError(f"{table.name} has {table.count:,} items", expected=f"at most {items.MAX_ITEMS:,}")
     matched = _match_columns(table, columns)
-    _require_named_columns(table.options, matched)
+    _require_named_columns(table.options, {name: each for name, each in matched.items() if each.role != "unused"})
     table.check_flags(matched)
     table.screen(matched)  # before any note repeats a category's name
     extra = [name for name in table.profiles if name not in matched]

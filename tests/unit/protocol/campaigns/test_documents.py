@@ -86,8 +86,8 @@ def save(path: Path, count: int = 20, side: int = 2, label: int = 1) -> Path:
 def test_a_submission_commits_to_its_items(tmp_path: Path) -> None:
     prepared = prepare(POLICY, save(tmp_path / "d.npz"))
     payload = items.unpack(prepared.payload)
-    assert prepared.item_count == len(payload.items) == 20
-    assert prepared.items_root == merkle.root([items.item_hash(item) for item in payload.items])
+    assert prepared.item_count == len(payload) == 20
+    assert prepared.items_root == merkle.root([items.item_hash(item) for item in payload])
 
 
 def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
