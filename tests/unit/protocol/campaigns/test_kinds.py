@@ -102,6 +102,13 @@ def test_groups_survive_and_can_be_wanted_but_make_no_copy_new(tmp_path):
     assert set(score(view, reference, moved)[0].reasons) == {"exact-duplicate"}
 
 
+def test_a_contributor_needs_no_system_prompt(tmp_path):
+    view, _ = collect(write_rows(tmp_path / "a.jsonl", [CHECKED["pairs"](0)]))
+    row = {"prompt": "Two and two?", "completion": "Four."}
+    (item,) = read_items(write_rows(tmp_path / "b.jsonl", [row]), view)
+    assert view.cells(item) == row | {"system": None}
+
+
 def test_photos_are_only_shrunk(tmp_path):
     sizes = [(400, 300), (400, 300), (300, 400), (30, 50)]
     write_files(tmp_path, {f"{n}.png": picture(size=size) for n, size in enumerate(sizes)})

@@ -64,7 +64,7 @@ def has_fair_share(group: Group, training: sharded.DatasetReader) -> bool:
 
 
 def is_checkable(condition: Condition, columns: Sequence[Column]) -> bool:
-    """Return whether `--want` can state a condition. Validators see only an item's class and its cells."""
+    """Return whether `--want` can state a condition in any campaign that has these `columns`."""
     if condition.value == MISSING_GROUP or not str(condition).isprintable():
         return False
     if _SYNTAX_IN_NAME.search(condition.subject) or _SYNTAX_IN_VALUE.search(condition.value):
