@@ -104,6 +104,7 @@ BENCHMARKS = (
         "the accuracy of the weakest group after buying data from honest and cheating contributors",
         datasets=(data.CENSUS, data.SUPPORT_REQUESTS, data.INTENTS, data.PHOTOS),
     ),
+    Benchmark("speech", "the word error of new speakers after buying voices", datasets=(data.SPOKEN_DIGITS,)),
     Benchmark("data_quality", "anomaly detection in tables", options=("--data",), datasets=(data.ANOMALIES,)),
     Benchmark("hate_speech", "what moderation misses, and what it flags falsely", datasets=(data.TWEETS,)),
 )

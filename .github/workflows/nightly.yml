@@ -40,7 +40,7 @@ jobs:
           DEBIAN_FRONTEND: noninteractive
         run: >
           apt-get update -qq && apt-get install -y -qq --no-install-recommends
-          ca-certificates curl git make python3-venv chromium firefox-esr pocl-opencl-icd oclgrind
+          ca-certificates curl git make python3-venv chromium firefox-esr pocl-opencl-icd oclgrind espeak-ng
           iproute2 nftables miniupnpd-nftables dbus gnome-keyring libglib2.0-bin
       - uses: actions/checkout@v4
         with:

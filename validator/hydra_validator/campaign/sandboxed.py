@@ -60,8 +60,14 @@ class CampaignFiles(NamedTuple):
 @cache
 def _compile_kernels() -> list[Any]:
     from hydra_validator.scoring import alignment, linalg  # need the validator extra
+    from hydra_validator.scoring.sound import fingerprints
 
-    return [*compile_kernels(), *linalg.compile_kernels(), *alignment.compile_kernels()]
+    return [
+        *compile_kernels(),
+        *linalg.compile_kernels(),
+        *alignment.compile_kernels(),
+        *fingerprints.compile_kernels(),
+    ]
 
 
 class StoredSubmission(NamedTuple):

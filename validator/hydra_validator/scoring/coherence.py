@@ -20,6 +20,8 @@ from hydra_validator.scoring.linalg import invert, multiply, sum_rows
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
 
 _BLURRED, _STATIC = 0.45, 0.75  # photos have a sharpness of 1 to 2, and a grain below 0.5
+_STEADY, _DULL = 0.5, 1.5  # a spoken word has an articulation of about 10, and noise one of about 0
+_DULL_SPEECH, _DULL_NOISE = 0.15, 0.9  # the first is in addition to the reference's own rate
 _REVERSIBLE = {range(2, 4): 0.3, range(4, 7): 0.15, range(7, FLUENCY_TOKENS + 1): 0.05}
 """By their number of words, how often honest texts are assumed to read better backward, until the reference tells."""
 _PRIOR_TEXTS = 30
@@ -85,6 +87,16 @@ def blank_photos(reference: Rows, rows: Rows) -> Mask:
     blurred = sharpness < min(_BLURRED, percentile(usual_sharpness, 2) / 2)
     static = grain > max(_STATIC, percentile(usual_grain, 98) * 1.25)
     return np.asarray(blurred | static)
+
+
+def blank_clips(reference: Rows, rows: Rows) -> Mask:
+    """Reject recordings of only noise, hum or silence, unless the reference consists of such steady sounds too."""
+    usual, articulation = reference.texture[:, 0], rows.texture[:, 0]
+    if percentile(usual, 50) < _DULL:
+        return np.zeros(len(rows), np.bool_)
+    is_dull = articulation < _DULL
+    junk = select_junk(-articulation, is_dull, rate(usual < _DULL) + _DULL_SPEECH, _DULL_NOISE)
+    return np.asarray((articulation < _STEADY) | (junk & is_dull))
 
 
 def unfitting_replies(reference: Rows, rows: Rows, unreadable: Sequence[str]) -> Mask:

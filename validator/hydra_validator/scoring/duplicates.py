@@ -6,6 +6,8 @@ item's neighbors, so that neither a crowded region nor a large campaign looks co
 - How far the item's appearance is from that of an earlier one (Lowe 2004).
 - How far it is from an average of a few earlier ones.
 - How little content it shares with its sources alone, in aligned pixels, in words or in cells.
+
+Recordings are the exception. Two takes of a word are as near as a copy, so only their aligned detail counts.
 """
 
 import math
@@ -20,10 +22,14 @@ from hydra_validator.scoring import alignment
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.neighbors import FAR, nearest, smallest, squared_distances
 from hydra_validator.scoring.rows import Features, Integers, Mask, Rows, Values
+from hydra_validator.scoring.sound import fingerprints
 
 _TO_SOURCE, _TO_AVERAGE = 0, 1  # the places of the first two measures
 _UNUSED = -1.0  # a limit that no novelty is below
 _NEIGHBORS, _PHOTO_NEIGHBORS = 24, 256
+_CLIP_NEIGHBORS = 24  # in appearance, and as many in meaning
+_CLIP_LIMITS = (0.33, 0.4, 0.5)
+"""The mismatch of an obvious copy, and at each of `_LEVELS`. Copies stay below 0.3, and two takes above 0.5."""
 _BYSTANDER = 7  # the place of a neighbor that is no source
 _AVERAGED, _SPLICED = 8, 2  # the most sources of one item
 _CALIBRATION_ITEMS, _CALIBRATION_PHOTOS = 1024, 256
@@ -75,6 +81,10 @@ class DuplicateIndex:
             reference: The reference set, in random order.
             numbers: How many features of an appearance are numbers rather than categories.
         """
+        if isinstance(reference.content[0], fingerprints.Fingerprint):
+            # How evenly the reference's speakers repeat a word says nothing about another speaker.
+            fixed = np.array([(_UNUSED, _UNUSED, limit) for limit in _CLIP_LIMITS])
+            return cls(reference, len(reference), fixed[0], fixed[1:])
         are_photos = isinstance(reference.content[0], alignment.Photo)
         count = _CALIBRATION_PHOTOS if are_photos else _CALIBRATION_ITEMS
         usual = []
@@ -156,6 +166,10 @@ def _distances(rows: Rows, pool: Rows) -> Iterator[Integers]:
 
 def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -> tuple[float, float, float]:
     """Measure the item at `place` against those of the `pool` whose `distances` are not `FAR`."""
+    content = pool.content[place]
+    if isinstance(content, fingerprints.Fingerprint):
+        in_turn = np.column_stack([_nearest(each, _CLIP_NEIGHBORS) for each in distances]).ravel()
+        return 1.0, 1.0, fingerprints.mismatch(content, [pool.content[each] for each in dict.fromkeys(in_turn)])
     neighbors = _nearest(distances[0], _NEIGHBORS)
     to_source = math.sqrt(distances[0, neighbors[0]] / max(1, distances[0, neighbors[_BYSTANDER]]))
     # The reference is public, so it holds the likeliest sources, even when later items are nearer.
@@ -163,7 +177,6 @@ def _novelty(pool: Rows, place: int, distances: Integers, reference_size: int) -
     to_average = min(
         _distance_to_average(pool.appearance[place], pool.appearance[each]) for each in (neighbors, public)
     )
-    content = pool.content[place]
     if isinstance(content, alignment.Photo):
         candidates = pool.content[_nearest(distances[1], _PHOTO_NEIGHBORS)]
         return to_source, to_average, alignment.mismatch(content, list(candidates))

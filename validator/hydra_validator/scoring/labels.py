@@ -29,6 +29,9 @@ _SURE_PERCENTILE, _UNSURE_PERCENTILE = 40, 15
 _CAUGHT, _CONSISTENT = 1 / 12, 0.8  # shares of a submission: of rejected labels, and of those that it supports itself
 _IMPLAUSIBLE = 0.03  # the largest share of honest labels that may be unsupported, for that to cost pay
 _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in items
+_MISHEARD_ALONE, _MISHEARD_TOGETHER = 0.35, 0.1
+"""The further share of a new voice's transcripts that may be unsupported, without and with its other takes."""
+_VOUCHING_TAKES = 3
 
 
 class LabelVerdict(IntEnum):
@@ -188,6 +191,27 @@ class LabelChecker:
         flags = np.bincount(self.known.labels[usual_flags], minlength=size)[labels]
         items = np.bincount(self.known.labels, minlength=size)[labels]
         return (flags + _CLASS_PRIOR * rate(usual_flags)) / (items + _CLASS_PRIOR)
+
+
+class TranscriptChecker(LabelChecker):
+    """Checks recurring transcripts as labels.
+
+    A reference of one speaker recognizes nearly all of its own words, and may be sure and wrong about another voice. So
+    its confidence is ignored, and a new voice gets an allowance beyond the reference's own rate of errors.
+    """
+
+    def _verdicts(self, labels: Integers, alone: LabelAssessment, together: LabelAssessment) -> Integers:
+        classes = len(np.unique(self.known.labels))
+        junk_rate = (classes - self._shortlist) / (classes - 1)
+        usual_rate = self._rates(self.usual.rank >= self._shortlist, labels)
+        has_other_takes = np.bincount(labels)[labels] >= _VOUCHING_TAKES
+        allowances = _MISHEARD_ALONE, np.where(has_other_takes, _MISHEARD_TOGETHER, _MISHEARD_ALONE)
+        verdicts = np.full(len(labels), LabelVerdict.PLAUSIBLE)
+        for assessment, allowance in zip((alone, together), allowances, strict=True):
+            honest_rate = usual_rate + (1 - usual_rate) * allowance
+            junk = select_junk(assessment.doubt, assessment.rank >= self._shortlist, honest_rate, junk_rate)
+            verdicts[junk & (assessment.rank > 0)] = LabelVerdict.REJECTED
+        return verdicts
 
 
 def _parts(rows: Rows) -> list[Rows]:

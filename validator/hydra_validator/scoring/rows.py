@@ -28,10 +28,10 @@ class Rows:
         labels: Class indices (n,).
         features: What an item means (n, d). If it has a reply, the second half is that of the reply.
         appearance: What it looks like (n, f): a text's spelling, a photo's thumbnail, or else the features.
-        content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, or the hashes of a
-            text's words or a row's cells.
+        content: An (n,) object array of what a copy shares with its source: an `alignment.Photo`, a
+            `fingerprints.Fingerprint`, or the hashes of a text's words or a row's cells.
         texture: The measures (n, k) that `coherence` needs: a photo's sharpness and grain, a row's categories and
-            numbers, or what `TextEncoder` finds when it reads a text forward and backward.
+            numbers, a recording's articulation, or what `TextEncoder` finds when it reads a text forward and backward.
         signature: The vectors (n, s) by which the sources of copies are searched. If s is 0, `appearance` is used.
         absurd: Mask (n,) of the items that are obviously worthless, like an image of one color.
         language: The ISO 639 code (n,) of a text, once its submission is known, and otherwise "".

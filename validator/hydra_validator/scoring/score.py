@@ -125,7 +125,7 @@ def score_campaign(
         InvalidReferenceError: The reference is too small, too large or malformed.
     """
     # These take seconds to import, and a validator needs them only in its sandboxes.
-    from hydra_validator.scoring.encoders import MODALITIES, fit_encoder
+    from hydra_validator.scoring.encoders import fit_encoder
     from hydra_validator.scoring.scorer import Scorer
     from hydra_validator.scoring.unread import UnreadScorer
 
@@ -138,8 +138,8 @@ def score_campaign(
     known = in_random_order(view, reference)
     authorship = Authorship.of(prompts)
     scorer: Scorer | UnreadScorer
-    if view.modality not in MODALITIES or is_too_small(view, known):
-        scorer = UnreadScorer(view, authorship, set(map(view.content, known)))
+    if is_too_small(view, known):
+        scorer = UnreadScorer.fit(view, authorship, known)
         encode = scorer.encode
     else:
         encoder = fit_encoder(view, models, known, seed)

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.items import Item
-from hydra_node.protocol.campaigns.abstention import Abstention, in_random_order
+from hydra_node.protocol.campaigns.abstention import OTHER_TRANSCRIPT, Abstention, in_random_order
 from hydra_node.protocol.campaigns.languages import NO_LANGUAGE, identify
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring import coherence, rule
@@ -23,9 +23,10 @@ from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
+from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
-from hydra_validator.scoring.labels import LabelChecker, LabelVerdict
+from hydra_validator.scoring.labels import LabelChecker, LabelVerdict, TranscriptChecker
 from hydra_validator.scoring.need import Need
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.repeats import Repeats, chance_of_match, keys_of
@@ -90,7 +91,8 @@ class Scorer:
                 reference, abstention.thin_classes, are_embeddings=encoder.models.encoder is not None
             )
         unreadable = encoder.models.unreadable(abstention.languages) if isinstance(encoder, TextEncoder) else []
-        covered_classes = encoder.view.classes - len(abstention.thin_classes)
+        classes = 1 + len(encoder.classes) if isinstance(encoder, SpeechEncoder) else encoder.view.classes
+        covered_classes = classes - len(abstention.thin_classes)
         return cls(
             view=encoder.view,
             authorship=authorship,
@@ -104,8 +106,8 @@ class Scorer:
             detector=AnomalyDetector.fit(reference.features, seed),
             topic=topic,
             signals=[] if authorship is Authorship.SPONSOR else _signals(encoder, unreadable),
-            labels=LabelChecker.fit(reference) if covered_classes > 1 else None,
-            need=Need.fit(reference, encoder.view.classes),
+            labels=_fit_labels(encoder, reference) if covered_classes > 1 else None,
+            need=Need.fit(reference, classes),
         )
 
     def score(self, items: Sequence[Item], rows: Rows, *, is_invited: bool) -> ScoredItems:
@@ -207,6 +209,11 @@ class Scorer:
     def _judge_labels(self, rows: Rows, *, is_invited: bool) -> Integers:
         """Return the `LabelVerdict` (n,) on each label."""
         verdicts, is_distrusted = np.full(len(rows), LabelVerdict.PLAUSIBLE), False
+        if self.view.modality == "audio":
+            # Other transcripts have nothing in common, so unlike a thin class they have no say and face no test.
+            if self.labels and not rows.thin.all():
+                verdicts[~rows.thin], _ = self.labels.judge(rows.take(~rows.thin), is_invited=is_invited)
+            return verdicts
         if self.labels and not rows.thin.all():
             verdicts, is_distrusted = self.labels.judge(rows, is_invited=is_invited)
         if rows.thin.any() and (is_distrusted or not is_invited):
@@ -223,6 +230,8 @@ class Scorer:
             return np.zeros(len(rows), np.bool_)  # the sponsor chose the topic
         if isinstance(self.topic, TableTopic):
             return np.ones(len(rows), np.bool_)  # it looks only for noise
+        if self.view.modality == "audio":
+            return np.zeros(len(rows), np.bool_)  # a few voices are no measure of all others
         # Neither a thin label nor an invitation excuses random letters, unless the reference consists of such codes.
         is_gibberish = (rows.language == NO_LANGUAGE) & (NO_LANGUAGE not in self.abstention.languages)
         return np.asarray(is_gibberish | ~(rows.thin | unreadable | is_invited))
@@ -249,8 +258,16 @@ def _in_context(view: RowView, rows: Rows, items: Sequence[Item], abstention: Ab
     return replace(rows, language=identify([view.text(item) for item in items], abstention.languages))
 
 
+def _fit_labels(encoder: Encoder, reference: Rows) -> LabelChecker:
+    if isinstance(encoder, SpeechEncoder):
+        return TranscriptChecker.fit(reference.take(reference.labels != OTHER_TRANSCRIPT))
+    return LabelChecker.fit(reference)
+
+
 def _signals(encoder: Encoder, unreadable_languages: Sequence[str]) -> list[tuple[str, Signal]]:
     """Return the signals that suit a campaign's kind of data, each with the reason that it gives."""
+    if isinstance(encoder, SpeechEncoder):
+        return [(rule.INCOHERENT, coherence.blank_clips)]
     if encoder.view.is_picture:
         return [(rule.INCOHERENT, coherence.blank_photos)]
     if isinstance(encoder, ImageEncoder):

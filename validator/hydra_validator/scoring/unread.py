@@ -1,29 +1,53 @@
-"""Scoring of items that no encoder reads. Exact copies are refused, and everything else is accepted unchecked."""
+"""Scoring with a reference that is too small to learn from.
+
+Exact copies are refused, and so are blank or copied recordings, which take no examples to recognize. Everything else is
+accepted unchecked.
+"""
 
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Self
 
 import numpy as np
 
 from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_validator.scoring import rule
+from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.answers import Authorship
+from hydra_validator.scoring.duplicates import DuplicateIndex
+from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.rows import Rows
-from hydra_validator.scoring.scorer import ScoredItems
+from hydra_validator.scoring.scorer import Reasons, ScoredItems
 
 
 @dataclass(frozen=True, slots=True)
 class UnreadScorer:
-    """Takes the place of both the encoder and the `Scorer`. `seen` starts with the contents of the reference."""
+    """Takes the place of both the encoder and the `Scorer`.
+
+    Attributes:
+        seen: The contents of the reference and of the accepted items.
+        recordings: The same items, if contributors record them.
+    """
 
     view: RowView
     authorship: Authorship
     seen: set[bytes]
+    recordings: DuplicateIndex | None
+
+    @classmethod
+    def fit(cls, view: RowView, authorship: Authorship, reference: Sequence[Item]) -> Self:
+        """Remember a reference of at least one item."""
+        recordings = None
+        if view.modality == "audio" and authorship is Authorship.CONTRIBUTOR:
+            recordings = DuplicateIndex.fit(SpeechEncoder(view, Models(), {}).encode(reference), numbers=0)
+        return cls(view, authorship, set(map(view.content, reference)), recordings)
 
     def encode(self, items: Sequence[Item]) -> Rows:
-        """Return rows without features."""
+        """Return rows without features, unless they are recordings."""
+        if self.recordings:
+            return SpeechEncoder(self.view, Models(), {}).encode(items)
         nothing = np.zeros((len(items), 0), np.int8)
         return Rows.of(self.view.labels(items), nothing, nothing, [None] * len(items))
 
@@ -35,12 +59,29 @@ class UnreadScorer:
         for place, content in enumerate(contents):
             if not (is_own_content and content in self.seen):
                 first_places.setdefault(content, place)
-        passed = Counter({"": len(first_places)})
-        refusal = "" if is_invited else rule.judge_submission(passed, passed).reason
-        if not refusal and is_own_content:
-            self.seen.update(first_places)
+        fresh = np.array(list(first_places.values()), np.int64)
         reasons = np.full(len(rows), rule.EXACT_DUPLICATE, object)
-        reasons[list(first_places.values())] = refusal
+        reasons[fresh] = self._check_recordings(rows.take(fresh))
+        counts = Counter(reasons[fresh])
+        ruling = rule.judge_submission(counts, counts, is_invited=is_invited)
+        reasons[reasons == ""] = ruling.reason
+
         accepted = reasons == ""
+        if is_own_content:
+            self.seen.update(content for content, place in first_places.items() if accepted[place])
+        if self.recordings:
+            self.recordings.add(rows.take(accepted))
+        novelty = accepted.astype(np.float64)
+        buckets = rule.buckets(np.zeros(len(rows)), novelty, ruling.retained)
         anomaly = np.zeros(len(rows), np.int64)
-        return ScoredItems(rule.ORDINARY * accepted, reasons, accepted, anomaly, accepted.astype(np.float64))
+        return ScoredItems(buckets * accepted, reasons, accepted, anomaly, novelty)
+
+    def _check_recordings(self, rows: Rows) -> Reasons:
+        """Return why each item (n,) is rejected, or an empty string."""
+        reasons = np.full(len(rows), "", object)
+        if self.recordings and rows:
+            copies, _ = self.recordings.find(rows)
+            reasons[copies] = rule.NEAR_DUPLICATE
+            reference = self.recordings.known.take(slice(self.recordings.reference_size))
+            reasons[coherence.blank_clips(reference, rows)] = rule.INCOHERENT
+        return reasons

@@ -6,9 +6,13 @@ no contributor can exempt an item by making it strange.
 
 Two further cases exempt an item from no check, but make it unchecked if it passes: a column that no signal judges, such
 as a numeric label, and a system prompt that the reference lacks.
+
+Of speech, only transcripts that recur in the reference are checked, as classes. A recognizer could check any sentence,
+but only in the languages and accents that it knows, so it would refuse the very speech that a sponsor lacks.
 """
 
 import hashlib
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Self
@@ -23,6 +27,11 @@ from hydra_node.protocol.campaigns.view import RowView
 
 UNCHECKED_PERCENT = 50
 """The most that strangers' unchecked items earn together, in percent of the budget."""
+MIN_TAKES = 3
+"""The recordings of a transcript that the reference needs for it to be a class."""
+OTHER_TRANSCRIPT = 0
+"""The class of all remaining transcripts. Its items are unchecked."""
+_MAX_CLASSES = 512  # the label check reads 2,048 reference items, and needs a few of each class
 _ALWAYS_THIN, _NEVER_THIN = 5, 20  # examples
 _OUTNUMBERED = 3  # between those, a class is thin if the usual one has this many times its examples
 _SAMPLE = 1024  # texts
@@ -33,7 +42,7 @@ class Abstention:
     """The classes and languages of a campaign whose items are accepted unchecked.
 
     Attributes:
-        thin_classes: The labels with too few examples, in ascending order.
+        thin_classes: The labels with too few examples, in ascending order. For speech, see `transcript_classes`.
         languages: ISO 639 codes: the reference's main language, and then the unchecked ones. Empty without texts.
         system_prompts: The system prompts and tool lists of the reference.
     """
@@ -45,6 +54,8 @@ class Abstention:
     @classmethod
     def of(cls, view: RowView, reference: Sequence[Item], declared: Sequence[str] = ()) -> Self:
         """Find them for a well-formed reference set and the `declared` languages."""
+        if view.modality == "audio":
+            return cls((OTHER_TRANSCRIPT,), ())
         known = in_random_order(view, reference)
         labels = view.labels(known)
         counts = np.bincount(labels, minlength=view.classes)
@@ -70,3 +81,17 @@ def is_too_small(view: RowView, reference: Sequence[Item]) -> bool:
 def in_random_order(view: RowView, reference: Sequence[Item]) -> list[Item]:
     """Return the distinct items sorted by hash. Any part is then a fair sample, whatever the sponsor's order."""
     return sorted(distinct(view, reference), key=lambda item: hashlib.sha256(view.content(item)).digest())
+
+
+def transcript_of(view: RowView, item: Item) -> str:
+    """Return a well-formed recording's transcript, without differences in capitals and spacing."""
+    return " ".join(view.text(item).casefold().split())
+
+
+def transcript_classes(view: RowView, reference: Sequence[Item]) -> dict[str, int]:
+    """Return the class, from 1, of each transcript that recurs. There are none unless two can be told apart."""
+    takes = Counter(sorted(transcript_of(view, item) for item in distinct(view, reference)))
+    recurring = [text for text, count in takes.most_common(_MAX_CLASSES) if count >= MIN_TAKES]
+    if len(recurring) < 2:
+        return {}
+    return {text: label for label, text in enumerate(recurring, OTHER_TRANSCRIPT + 1)}

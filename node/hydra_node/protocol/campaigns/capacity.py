@@ -9,7 +9,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings, JobTooLargeError
 from hydra_node.datasets import items
 from hydra_node.datasets.columns import with_role
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
 from hydra_node.protocol.campaigns.scores import MIN_SUBMISSIONS
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.terms import InvalidTermsError
@@ -31,6 +31,8 @@ _MOST_ENCODER_BYTES = 130_000_000
 """The rest of the multilingual encoder is vocabulary, which takes no time. Validators time a model before accepting."""
 _IMAGE_TOKENS = 65
 _PHOTO_BYTES, _PHOTO_SECONDS = 10_000, 0.03  # to align one photo with earlier ones
+_CLIP_SECONDS, _SECONDS_PER_CLIP_BYTE = 0.12, 2e-7  # to align one recording with earlier ones, and for its spectrogram
+_SPEECH_ENCODER_SHARE = 1 / 3  # of Whisper's weights; its decoder does not run
 _SUBMISSION_SECONDS = 0.15  # each is compared with a sample of the reference
 _SECONDS_PER_TEXT_BYTE = 7e-6  # for the costliest characters
 _SECONDS_PER_CELL, _SECONDS_PER_BYTE, _SECONDS_PER_CLASS = 1e-5, 1e-8, 5e-8  # to validate and to decode an item
@@ -74,12 +76,17 @@ class Capacity:
         per_row = 2 * self.view.item_bytes + 12 * self._width + 5000
         if self.view.is_picture:
             per_row += _PHOTO_BYTES
+        if self.view.modality == "audio":
+            per_row += self.view.item_bytes  # the detail of its spectrogram
         models = _MODEL_COPIES * sum(self.model_bytes.values())
         return self.rows * per_row + 40 * self.reference_items * self._width + models
 
     @property
     def model_seconds(self) -> float:
         """The time that the pretrained models may need for one item, on one core."""
+        if self.view.modality == "audio":
+            encoder_bytes = _SPEECH_ENCODER_SHARE * sum(self.model_bytes.values())
+            return _SECONDS_PER_BYTE_AND_TOKEN * encoder_bytes * SPEECH_FRAMES / 2
         text_bytes = self.view.text_bytes
         parts = 2 if self.view.has_replies else 1
         tokens = {
@@ -102,6 +109,8 @@ class Capacity:
         per_item = 1e-3 + decoding + encoding + per_label + self.model_seconds
         if self.view.modality == "text":
             per_item += _SECONDS_PER_TEXT_BYTE * self.view.item_bytes
+        if self.view.modality == "audio":
+            per_item += _CLIP_SECONDS + _SECONDS_PER_CLIP_BYTE * self.view.item_bytes
         per_pair = 3e-8 + 1e-10 * self._width
         scoring = self.rows * (per_item + per_pair * self.rows)
         loading = _LOADING_SECONDS if self.model_bytes else 0
@@ -110,12 +119,10 @@ class Capacity:
     @property
     def _width(self) -> int:
         """The most features of an item."""
-        if self.view.modality == "audio":
-            return 0  # no encoder reads it
         if self.view.modality == "tabular":
             inputs = self.view.content_columns
             return sum(_CATEGORY_FEATURES if each.kind == "category" else math.prod(each.shape) for each in inputs)
-        if self.view.modality != "text" and not self.model_bytes:
+        if self.view.modality == "image" and not self.model_bytes:
             return math.prod(self.view.image_shape)
         width = 1024 if self.model_bytes else 512
         return width + 1024 if self.view.has_replies else width

@@ -22,6 +22,8 @@ MAX_TOKENS = 256
 """The most tokens of a text that an encoder reads."""
 FLUENCY_TOKENS = 16
 """The tokens that a language model reads forward and backward, from a position that contributors cannot predict."""
+SPEECH_FRAMES = 400
+"""How much of a recording's speech an encoder reads, in frames of 10 ms."""
 MIN_REFERENCE, ADVISED_REFERENCE = 22, 120
 MIN_ITEMS = 12
 """Minimum distinct items in a stranger's submission. With fewer, items derived from others' cannot be detected."""
@@ -71,12 +73,13 @@ def check_supplied(columns: Sequence[Column], supplied: Collection[str]) -> None
 
 def check_roles(view: RowView, roles: Collection[str]) -> None:
     """Raise InvalidPolicyError unless models in these roles can read the items."""
-    unusable = sorted(role for role in roles if role != "encoder" or not view.is_picture)
+    has_encoder = view.is_picture or view.modality == "audio"
+    unusable = sorted(role for role in roles if role != "encoder" or not has_encoder)
     if unusable and view.modality != "text":
         model = "an encoder" if unusable[0] == "encoder" else f"a {unusable[0]} model"
         raise InvalidPolicyError(
             f"the items cannot be read by {model}",
-            expected=f"texts, or for an encoder images of at least {MIN_PICTURE_SIDE} pixels a side",
+            expected=f"texts, or for an encoder speech or images of at least {MIN_PICTURE_SIDE} pixels a side",
         )
 
 

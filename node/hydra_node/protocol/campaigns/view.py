@@ -71,7 +71,7 @@ class RowView:
     def unchecked_columns(self) -> tuple[Column, ...]:
         """The inputs and targets that no signal judges. If there are any, every accepted item is unchecked."""
         if self.modality == "audio":
-            return tuple(column for column in self.columns if column.role != "unused")
+            return tuple(with_role(self.columns, "label"))  # the classes of speech are its transcripts
         return tuple(column for column in with_role(self.columns, "label") if column.kind != "category")
 
     @cached_property

@@ -17,13 +17,14 @@ from hydra_node.errors import UnsupportedModelError
 from hydra_node.protocol.campaigns.languages import ENGLISH
 
 if TYPE_CHECKING:
-    from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, TextEmbedder
+    from hydra_node.protocol.scoring_models.models import ImageEmbedder, LanguageModel, SpeechEmbedder, TextEmbedder
 
 
 FILES = ("config.json", "model.safetensors", "tokenizer.json", "preprocessor_config.json")
 IMAGE_ENCODER = "facebook/dinov2-small"
 TEXT_ENCODER = "sentence-transformers/all-MiniLM-L6-v2"
 MULTILINGUAL_ENCODER = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"
+SPEECH_ENCODER = "openai/whisper-tiny"
 LANGUAGE_MODEL = "distilbert/distilgpt2"
 NONE, MULTILINGUAL = "none", "multilingual"
 VARIABLE = "HYDRA_TRUSTED_MODELS"
@@ -31,6 +32,7 @@ DEFAULTS = {
     IMAGE_ENCODER: "e2468a2845ff409809474c1ec1d48dd9361972601b95be19ca952a8d829ba199",
     TEXT_ENCODER: "a691c7ed4c489964861a0f4c41cf2586e3e517fefeb1267688f3d96133f9bab8",
     MULTILINGUAL_ENCODER: "20db5b516db964cb4a1590811a34add1a61a0ae808d8642a0ce990964e21e131",
+    SPEECH_ENCODER: "54b6b51a105f95a46517c8fb30533a63ead2bc6a8ba26427143acf5806a5cb96",
     LANGUAGE_MODEL: "606b7ace45ac8a7d8035dbf85fc669cca14f758b9d97f18b002583010d8fcffa",
 }
 """The digests of the default models in their roles."""
@@ -46,7 +48,7 @@ MULTILINGUAL_LANGUAGES = frozenset(_MULTILINGUAL_CODES.split())
 class Models:
     """The models by role; None where a campaign has none."""
 
-    encoder: ImageEmbedder | TextEmbedder | None = None
+    encoder: ImageEmbedder | SpeechEmbedder | TextEmbedder | None = None
     language: LanguageModel | None = None
     is_multilingual: bool = False  # whether the encoder is MULTILINGUAL_ENCODER
 
@@ -57,9 +59,8 @@ class Models:
             return cls()
         from hydra_node.protocol.scoring_models import models
 
-        encoder = models.TextEmbedder if modality == "text" else models.ImageEmbedder
         return cls(
-            encoder(files["encoder"]) if "encoder" in files else None,
+            models.EMBEDDERS[modality](files["encoder"]) if "encoder" in files else None,
             models.LanguageModel(files["language"]) if "language" in files else None,
             _digest("encoder", files.get("encoder", {})) == DEFAULTS[MULTILINGUAL_ENCODER],
         )
@@ -80,13 +81,13 @@ def choose(kind: str, encoder: str, language_model: str, languages: Sequence[str
     """Return the hub names or folders of a campaign's models by role.
 
     Args:
-        kind: "text", "picture", or anything else for items that no pretrained model reads.
+        kind: "text", "picture", "audio", or anything else for items that no pretrained model reads.
         encoder: The sponsor's choice: a model, "multilingual", "none", or "" for the default.
         language_model: The sponsor's choice of language model, or "" for the default, which accompanies any text
             encoder.
         languages: The texts' languages. The default encoder is the multilingual one if it knows more of them.
     """
-    default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER}.get(kind, NONE)
+    default = {"text": TEXT_ENCODER, "picture": IMAGE_ENCODER, "audio": SPEECH_ENCODER}.get(kind, NONE)
     if MULTILINGUAL_LANGUAGES.intersection(languages) - {ENGLISH}:
         default = MULTILINGUAL_ENCODER
     encoder = MULTILINGUAL_ENCODER if encoder == MULTILINGUAL else encoder or default

@@ -18,6 +18,7 @@ import transformers
 from numpy.typing import NDArray
 from PIL import Image
 from torch import Tensor
+from torch.nn.functional import gelu
 
 from hydra_node.compute import pretrained
 from hydra_node.compute.exact.graph import Array
@@ -25,7 +26,7 @@ from hydra_node.compute.exact.seeding import seeded
 from hydra_node.compute.exact.tracing import Batch
 from hydra_node.compute.pretrained import library_errors
 from hydra_node.errors import UnsupportedModelError
-from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS
+from hydra_node.protocol.campaigns.policy import FLUENCY_TOKENS, MAX_TOKENS, SPEECH_FRAMES
 from hydra_node.protocol.scoring_models.runner import Runner
 
 EMBEDDING_NORM = 512
@@ -36,9 +37,14 @@ LOG_UNIT = 256
 """The integer units per nat to which a loss is rounded."""
 BUCKETS = (16, 32, 48, 64, 96, 128, 192, MAX_TOKENS)
 """A sequence is padded to the first of these lengths that holds it. Changing them changes scores."""
+SPEECH_BUCKETS = (100, 200, SPEECH_FRAMES)
+"""Like `BUCKETS`, for the frames of a recording."""
 BATCH_TOKENS = 256
 """The size of a batch, which affects only speed and memory."""
 _MAX_LOG_UNITS = 2**20
+_MEL_BANDS = 80
+_SILENCE = -60  # decibels below a recording's peak
+_DECIBELS_PER_UNIT, _PEAK = 40, 1.25  # Whisper's scale, and the peak of a recording at an ordinary volume on it
 
 
 class ScoringModel(abc.ABC):
@@ -52,6 +58,7 @@ class ScoringModel(abc.ABC):
     """
 
     mapping = "MODEL_MAPPING"
+    part = ""  # the submodule that runs, or all of the model
 
     def __init__(self, files: Mapping[str, bytes]) -> None:
         with library_errors("load the model"):
@@ -63,7 +70,7 @@ class ScoringModel(abc.ABC):
             with seeded(0):
                 module = pretrained.build(model_class, self.config, tensors, 2 * size, unused="pooler.")
             self._read_settings(files)
-        self._runner = Runner(module.eval())
+        self._runner = Runner(module.get_submodule(self.part).eval())
 
     def time_item(self, text_bytes: int) -> float:
         """Return the seconds that the largest item takes here, since the size of the files does not bound them."""
@@ -176,6 +183,56 @@ class ImageEmbedder(ScoringModel):
     def _run_largest(self, text_bytes: int) -> float:
         self.embed([Image.new("RGB", (1, 1))])
         return self._batch_size
+
+
+class SpeechEmbedder(ScoringModel):
+    """The mean state of Whisper's encoder (Radford et al. 2023), over a clip's own length instead of 30 seconds."""
+
+    part = "encoder"
+
+    def embed(self, spectrograms: Sequence[NDArray[np.float64]]) -> NDArray[np.int8]:
+        """Return the embeddings (n, width) of recordings.
+
+        Args:
+            spectrograms: The mel bands (1 to `SPEECH_FRAMES`, 80) of each, in decibels relative to its peak.
+        """
+        return _to_int8(np.concatenate([self._embed_one(each) for each in spectrograms]))
+
+    def _embed_one(self, decibels: NDArray[np.float64]) -> Array:
+        frames = len(decibels)
+        length = next(bucket for bucket in SPEECH_BUCKETS if frames <= bucket)
+        padded = np.full((1, _MEL_BANDS, length), _SILENCE, np.float32)
+        padded[0, :, :frames] = np.maximum(decibels.T, _SILENCE)
+        mask = np.array([np.arange(0, length, 2) < frames], np.int32)  # two frames make a state
+        return self._runner.run(self._forward, {"mel": padded / _DECIBELS_PER_UNIT + _PEAK, "mask": mask})
+
+    def _read_settings(self, files: Mapping[str, bytes]) -> None:
+        if self.config.model_type != "whisper" or self.config.num_mel_bins != _MEL_BANDS:
+            raise UnsupportedModelError(
+                "the model cannot encode speech",
+                expected=f"Whisper with {_MEL_BANDS} mel bands",
+                remedy="leave out --encoder",
+            )
+
+    def _forward(self, module: Any, batch: Batch) -> Tensor:
+        # The module's own `forward` insists on 30 seconds.
+        states = gelu(module.conv2(gelu(module.conv1(batch["mel"])))).permute(0, 2, 1)
+        states = states + module.embed_positions(torch.arange(states.shape[1]))
+        for layer in module.layers:
+            states = layer(states, None)
+        return _normalize((module.layer_norm(states) * batch["mask"][..., None]).sum(1))
+
+    def _run_largest(self, text_bytes: int) -> float:
+        self._embed_one(np.zeros((SPEECH_FRAMES, _MEL_BANDS)))
+        return 1
+
+
+EMBEDDERS: dict[str, type[TextEmbedder | ImageEmbedder | SpeechEmbedder]] = {
+    "text": TextEmbedder,
+    "image": ImageEmbedder,
+    "audio": SpeechEmbedder,
+}
+"""The kind of encoder for each modality that has one."""
 
 
 class LanguageModel(TextModel):

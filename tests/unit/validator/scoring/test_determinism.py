@@ -20,6 +20,7 @@ from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
+from hydra_validator.scoring.sound import fingerprints, spectrogram
 from tests.support.items import array_view, make_item, raw_item, text_view
 from tests.support.paths import ROOT
 from tests.support.validator.digits_campaign import VIEW, cast
@@ -69,7 +70,10 @@ def unrounded() -> str:
     first, *others = (
         alignment.prepare(Image.fromarray(each)) for each in rng.integers(256, size=(9, 8, 8), dtype="u1")
     )
-    return hashlib.sha256(inverse.tobytes()).hexdigest() + alignment.mismatch(first, others).hex()
+    powers = [spectrogram.power_spectrum(clip) for clip in rng.integers(-(2**15), 2**15, (5, 8000), np.int16)]
+    heard, *earlier = (fingerprints.prepare(spectrogram.to_levels(power)) for power in powers)
+    digest = hashlib.sha256(inverse.tobytes() + spectrogram.to_mel(powers[0]).tobytes()).hexdigest()
+    return digest + alignment.mismatch(first, others).hex() + fingerprints.mismatch(heard, earlier).hex()
 
 
 def test_the_inverse_in_fixed_order_is_that_of_lapack() -> None:

@@ -1,6 +1,6 @@
 """Encoding of well-formed items as `Rows`, with pretrained models or, without any, by built-in rules.
 
-There is one module for each modality. Of `scoring`, they import only `rows` and `alignment`. Start at `fit_encoder`.
+There is one module for each modality. They import none of the signals. Start at `fit_encoder`.
 """
 
 from collections.abc import Sequence
@@ -9,18 +9,17 @@ from hydra_node.datasets.items import Item
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring.encoders.images import ImageEncoder
+from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
 
-__all__ = ["MODALITIES", "Encoder", "fit_encoder"]
+__all__ = ["Encoder", "fit_encoder"]
 
-Encoder = ImageEncoder | TableEncoder | TextEncoder
-MODALITIES = ("tabular", "image", "text")
-"""The modalities that have an encoder. The scorer abstains on any other."""
+Encoder = ImageEncoder | SpeechEncoder | TableEncoder | TextEncoder
 
 
 def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: int) -> Encoder:
-    """Return the encoder of one campaign. Its modality must be among `MODALITIES`.
+    """Return the encoder of one campaign.
 
     Args:
         view: The scorer's view of the campaign's items.
@@ -28,6 +27,8 @@ def fit_encoder(view: RowView, models: Models, reference: Sequence[Item], seed: 
         reference: The well-formed reference set, from which the scale of columns and pixels is learned.
         seed: Selects the part of long texts that the language model reads.
     """
+    if view.modality == "audio":
+        return SpeechEncoder.fit(view, models, reference)
     if view.modality == "text":
         return TextEncoder.fit(view, models, reference, seed)
     if view.modality == "image":

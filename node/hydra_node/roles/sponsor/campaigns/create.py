@@ -26,7 +26,6 @@ from hydra_node.protocol.campaigns.policy import (
 )
 from hydra_node.protocol.campaigns.reading import infer_columns, located_items
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
-from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
 from hydra_node.protocol.terms import (
@@ -103,7 +102,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
     require_trusted(reference.read_located(models))  # or validators would decline, and the opening fee would be lost
     sizes = {role: sum(path.stat().st_size for path in paths.values()) for role, (_, paths) in models.items()}
     empty = Capacity(view, len(examples), request.max_submissions or 0, request.max_items or 0, sizes)
-    offer, terms, price = quote_campaign(client, request, empty, len(prompts or ()))
+    offer, terms, price = quote_campaign(client, request, empty, len(prompts or ()), examples)
     decided = {
         "max_items": terms.max_items,
         "price_wei": price,
@@ -174,7 +173,7 @@ def _invite(session: Session, number: int, key: str, named: Sequence[str], repor
 
 
 def quote_campaign(
-    client: ChainClient, request: CampaignRequest, empty: Capacity, prompt_count: int = 0
+    client: ChainClient, request: CampaignRequest, empty: Capacity, prompt_count: int = 0, examples: Sequence[Item] = ()
 ) -> tuple[Offer, CampaignTerms, int]:
     """Fill in the terms that the sponsor left open, and return them with an item's price in wei.
 
@@ -199,7 +198,7 @@ def quote_campaign(
         bond=bond,
         max_total_items=capacity.max_total_items,
         stranger_fee=max(stranger_fee, client.submissions.min_submission_fee()),
-        invited_only=_is_invited_only(request, empty.view, prompt_count),
+        invited_only=_is_invited_only(request, empty, prompt_count, examples),
     )
     capacity.check(window)
     capacity.check_ceilings(client.ceilings)
@@ -208,10 +207,11 @@ def quote_campaign(
     return offer, terms, price
 
 
-def _is_invited_only(request: CampaignRequest, view: RowView, prompt_count: int) -> bool:
+def _is_invited_only(request: CampaignRequest, empty: Capacity, prompt_count: int, examples: Sequence[Item]) -> bool:
     """By default, strangers are admitted only where validators can tell their work from junk and from copies."""
     if request.invited_only is None:
-        return bool(view.unchecked_columns or prompt_count)
+        is_unchecked = reference.has_unchecked_transcripts(empty.view, examples, has_encoder=bool(empty.model_bytes))
+        return bool(is_unchecked or empty.view.unchecked_columns or prompt_count)
     if not request.invited_only and 0 < prompt_count < MIN_ITEMS:
         raise InvalidPolicyError(
             f"a stranger must answer at least {MIN_ITEMS} prompts, but there are only {prompt_count}",

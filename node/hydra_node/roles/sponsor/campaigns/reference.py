@@ -11,7 +11,14 @@ from hydra_node.datasets.errors import no_effect
 from hydra_node.datasets.items import Item
 from hydra_node.events import Listener, Notice, Topic
 from hydra_node.models.options import Note
-from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT, Abstention, is_too_small
+from hydra_node.protocol.campaigns.abstention import (
+    MIN_TAKES,
+    UNCHECKED_PERCENT,
+    Abstention,
+    is_too_small,
+    transcript_classes,
+    transcript_of,
+)
 from hydra_node.protocol.campaigns.coverage import count_reference, distinct
 from hydra_node.protocol.campaigns.languages import check_codes
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, MIN_REFERENCE, InvalidPolicyError, check_roles
@@ -31,7 +38,7 @@ _BLIND_SPOTS = {
     ),
     "text": ("whether a person or a language model wrote a text", "whether a text or a reply is true"),
     "image": ("whether a photo is the contributor's own, or was generated",),
-    "audio": ("whose voice a recording holds, or whether it was generated",),
+    "audio": ("whose voice a recording holds, or whether it was generated", "speech from music or another language"),
 }
 
 
@@ -43,10 +50,14 @@ def plan_checks(
     Both are empty if the reference is too small for any check. Raises HydraError.
     """
     if options.has_prompts and is_too_small(view, reference):
-        note(f"WARNING: with fewer than {MIN_REFERENCE} answered examples, every answer is paid unchecked, even noise")
+        junk = "the wrong words" if view.modality == "audio" else "noise"
+        note(f"WARNING: with fewer than {MIN_REFERENCE} answered examples, every answer is paid unchecked, even {junk}")
         return (), {}
     languages = note_unchecked(note, view, reference, declared).languages
-    return languages, locate_models(view, options.encoder, options.language_model, note, languages)
+    located = locate_models(view, options.encoder, options.language_model, note, languages)
+    if view.modality == "audio":
+        _note_transcripts(note, list(transcript_classes(view, reference)) if located else [])
+    return languages, located
 
 
 def locate_models(
@@ -98,6 +109,24 @@ def note_unchecked(note: Note, view: RowView, reference: Sequence[Item], declare
     if thin or further or view.unchecked_columns:
         note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
     return abstention
+
+
+def has_unchecked_transcripts(view: RowView, reference: Sequence[Item], *, has_encoder: bool) -> bool:
+    """Return whether a reference is speech, most of whose transcripts validators could not check."""
+    if view.modality != "audio":
+        return False
+    checked = transcript_classes(view, reference) if has_encoder else {}
+    return 2 * sum(transcript_of(view, item) in checked for item in reference) <= len(reference)
+
+
+def _note_transcripts(note: Note, checked: Sequence[str]) -> None:
+    """Say which transcripts validators can check."""
+    if checked:
+        note(f"transcripts that validators can check: {abbreviate(checked, 30)}")
+    subject = "any other transcript" if checked else "a transcript"
+    needed = f"an encoder and {MIN_TAKES} recordings of it in the reference set"
+    note(f"validators cannot check whether {subject} matches its recording, which takes {needed}")
+    note(f"  such items are accepted unchecked; strangers get at most {UNCHECKED_PERCENT}% of the reward for them")
 
 
 def note_blind_spots(note: Note, view: RowView, *, has_prompts: bool = False) -> None:

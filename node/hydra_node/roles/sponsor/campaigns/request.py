@@ -32,7 +32,7 @@ class ScoringOptions(Options):
     languages: Annotated[Sequence[str], Flag("--language")] = ()
     """ISO 639 codes of languages to accept besides those of the reference, such as "sw"."""
     encoder: str = ""
-    """Model that compares items, "multilingual" or "none". Default: DINOv2 or MiniLM."""
+    """Model that compares items, "multilingual" or "none". Default: DINOv2, MiniLM or Whisper."""
     language_model: str = ""
     """Model that finds word salad, or "none". Default: distilgpt2."""
 
