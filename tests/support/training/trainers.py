@@ -32,7 +32,7 @@ from hydra_node.protocol.jobs.head import Head, head_of
 from hydra_node.protocol.jobs.segments import fetch_segment
 from tests.support.chain.history import wait_for_event
 from tests.support.chain.snapshots import deployed_chain
-from tests.support.items import from_arrays
+from tests.support.items import array_view, from_arrays
 from tests.support.paths import ROOT
 from tests.support.training.programs import digits_program, publish, spec_of
 
@@ -168,8 +168,8 @@ class World:
     def add_items(self, images: np.ndarray, labels: np.ndarray, scale: float) -> str:
         """Add a 10-class image dataset to the sponsor's store and return its CID."""
         count = len(images)
-        schema = items.Schema("u1", images.shape[1:], scale, 10)
-        payload = items.pack(schema, from_arrays(schema, images, labels))
+        view = array_view(images.shape[1:], classes=10, scale=scale)
+        payload = items.pack(from_arrays(view, images, labels))
         entry = campaign_manifest.ManifestEntry(
             payload=self.host.ipfs.add(payload),
             contributor=wallet(7).address,
@@ -177,7 +177,7 @@ class World:
             accepted=tuple(range(count)),
             scores=(64,) * count,
         )
-        manifest = campaign_manifest.Manifest(schema=schema, license="CC0-1.0", rule="all", entries=(entry,))
+        manifest = campaign_manifest.Manifest(columns=view.columns, license="CC0-1.0", rule="all", entries=(entry,))
         return str(self.host.ipfs.put_node(manifest.to_node()))
 
     def open_job(self, spec: TrainingSpec, spec_cid: str = "", **changes: int) -> int:

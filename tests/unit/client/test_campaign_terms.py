@@ -55,7 +55,7 @@ def chain() -> MagicMock:
 def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, reference: int, wanted: int) -> None:
     shape, models = KINDS[modality]
     view = text_view(shape[0], classes=10) if modality == "text" else array_view(shape, classes=10)
-    request = CampaignRequest(reference="", reward=1000)
+    request = CampaignRequest(reference="examples.csv", reward=1000)
     offer, terms, price = quote_campaign(chain, request, Capacity(view, reference, 0, 0, models))
     assert seconds_until_pay(chain, offer) < 3600
     assert terms.max_submissions == 2 * wanted, "invited people may send their items one by one"
@@ -71,5 +71,5 @@ def test_a_small_campaign_pays_within_an_hour(chain: MagicMock, modality: str, r
 )
 def test_what_validators_cannot_check_is_for_invited_people_by_default(chain, kind, choice, is_closed) -> None:
     view = RowView((Column("area", "number"), Column("price", kind, "label", names=("1", "2"))))
-    request = CampaignRequest(reference="", reward=1000, invited_only=choice)
+    request = CampaignRequest(reference="examples.csv", reward=1000, invited_only=choice)
     assert quote_campaign(chain, request, Capacity(view, 100, 64, 0))[1].invited_only == is_closed

@@ -1,6 +1,7 @@
 """Whatever a job trains on passes through a campaign unchanged, and the scorer says what it could not judge."""
 
 import random
+from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
@@ -40,12 +41,12 @@ def chat(n: int, system: str = "Be brief.", **reply) -> list[dict]:
     ]
 
 
-UNCHECKED = {
+UNCHECKED: dict[str, Callable[[int], dict]] = {
     "numbers": lambda n: {"income": 397317001 + n**3, "area": n * 37 % 61 / 7, "target": n + 0.1},
     "several labels": lambda n: {"text": sentence(n), "labels": ["rain", "road", "école"][n % 3 :]},
     "tags": lambda n: {"tokens": sentence(n).split(), "ner_tags": ["O"] * (n % 8) + ["B-X"] * (8 - n % 8)},
 }
-CHECKED = {
+CHECKED: dict[str, Callable[[int], dict]] = {
     "unlabeled": lambda n: {"text": sentence(n)},
     "pairs": lambda n: {"system": "Be brief.", "prompt": sentence(n), "completion": f"yes, {sentence(n)}"},
     "chats": lambda n: {"messages": chat(n)},
