@@ -20,7 +20,8 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.anomaly import AnomalyDetector, TableTopic, TopicBoundary
 from hydra_validator.scoring.answers import Authorship
-from hydra_validator.scoring.duplicates import DuplicateIndex
+from hydra_validator.scoring.copies.duplicates import DuplicateIndex
+from hydra_validator.scoring.copies.repeats import Repeats, chance_of_match, keys_of
 from hydra_validator.scoring.encoders import Encoder
 from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
@@ -29,7 +30,6 @@ from hydra_validator.scoring.encoders.texts import TextEncoder
 from hydra_validator.scoring.labels import LabelChecker, LabelVerdict, TranscriptChecker
 from hydra_validator.scoring.need import Need
 from hydra_validator.scoring.pieces import map_pieces
-from hydra_validator.scoring.repeats import Repeats, chance_of_match, keys_of
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
 from hydra_validator.scoring.thin_labels import find_indistinct
 

@@ -16,7 +16,7 @@ from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_validator.scoring import coherence, rule
 from hydra_validator.scoring.answers import Authorship
-from hydra_validator.scoring.duplicates import DuplicateIndex
+from hydra_validator.scoring.copies.duplicates import DuplicateIndex
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.rows import Rows
 from hydra_validator.scoring.scorer import Reasons, ScoredItems

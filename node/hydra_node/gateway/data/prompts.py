@@ -16,11 +16,11 @@ from hydra_node.protocol.campaigns.assignment import (
     AnswerLog,
     Answers,
     download_answers,
-    invitations_used,
     most_needed,
     standing_reveals,
     starting_point,
 )
+from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.web.cache import DocumentCache

@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
-from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.events import Committed, Invited, Revealed, Revoked
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
@@ -23,6 +22,7 @@ from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.capacity import payload_limit
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
+from hydra_node.protocol.campaigns.invitations import invitations_used
 from hydra_node.protocol.campaigns.prompts import Prompts
 
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2  # its multiples spread evenly over a circle, however many there are
@@ -97,11 +97,6 @@ def _add_seats(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, in
 
 
 _SEATS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_seats)
-
-
-def invitations_used(history: EventStore, campaign: int) -> set[int]:
-    """Return the IDs of the submissions that were committed under an invitation."""
-    return {each.submission_id for each in history.find(Committed, job_id=campaign) if each.invitation != ZERO_ADDRESS}
 
 
 def standing_reveals(history: EventStore, campaign: int) -> list[Revealed]:

@@ -9,6 +9,7 @@ from hydra_node.chain.contracts.ceilings import Ceilings
 from hydra_node.protocol.campaigns.abstention import Abstention
 from hydra_node.protocol.campaigns.capacity import DEFAULT_MEMORY_BYTES, Capacity, plan_capacity
 from hydra_node.protocol.scoring_models.catalog import Models
+from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.encoders import fit_encoder
 from hydra_validator.scoring.scorer import Scorer
 from tests.support.chain.profiles import limits_of
@@ -32,7 +33,7 @@ def test_a_reference_with_many_classes_cannot_overrun_the_window() -> None:
     rows = np.random.default_rng(1).integers(256, size=(view.classes, 4), dtype="u1")
     reference = [make_item(view, row, label) for label, row in enumerate(rows)]
     encoder = fit_encoder(view, Models(), reference, 0)
-    scorer = Scorer.fit(reference, encoder, Abstention.of(encoder.view, reference), 0)
+    scorer = Scorer.fit(reference, encoder, Abstention.of(encoder.view, reference), Authorship.CONTRIBUTOR, 0)
     seconds = []
     for start in range(0, 48, 12):
         lot = [raw_item(view.content(item)[::-1], view.label(item)) for item in reference[start : start + 12]]

@@ -18,7 +18,8 @@ from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import Item
 from hydra_node.errors import HydraError
 from hydra_node.protocol.scoring_models.catalog import Models
-from hydra_validator.scoring import alignment, duplicates, encoders, linalg, neighbors, pieces, report
+from hydra_validator.scoring import alignment, encoders, linalg, neighbors, pieces, report
+from hydra_validator.scoring.copies import duplicates
 from hydra_validator.scoring.score import CampaignScore, RevealedSubmission, score_campaign
 from hydra_validator.scoring.sound import fingerprints, spectrogram
 from tests.support.items import array_view, make_item, raw_item, text_view
