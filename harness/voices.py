@@ -147,7 +147,7 @@ COPIES: dict[str, Change] = {
     "exact": lambda clip, _: clip,
     "quieter": lambda clip, _: clip // 3,
     "faint noise": _with_faint_noise,
-    "shifted": lambda clip, random: np.pad(clip, (random.integers(100, SAMPLE_RATE // 2), 0)),
+    "shifted": lambda clip, random: np.pad(clip, (int(random.integers(100, SAMPLE_RATE // 2)), 0)),
     "trimmed": lambda clip, _: clip[len(clip) // 10 : -len(clip) // 10],
     "10% faster": lambda clip, _: to_clip(signal.resample_poly(clip.astype(np.float64), 10, 11)),
     "re-encoded": lambda clip, _: through_opus(clip),

@@ -8,13 +8,14 @@ import pytest
 from harness import voices
 from harness.voices import VIEW, Utterance
 from hydra_node.datasets import audio
-from hydra_node.protocol.scoring_models.catalog import Models, require_trusted
+from hydra_node.protocol.scoring_models.catalog import SPEECH_ENCODER, Models, require_trusted
 from hydra_node.roles.sponsor.campaigns import reference
 from hydra_node.roles.sponsor.campaigns.request import ScoringOptions
 from hydra_validator.scoring import rule
 from hydra_validator.scoring.answers import Authorship
 from hydra_validator.scoring.sound import spectrogram
 from hydra_validator.scoring.unread import UnreadScorer
+from tests.support.hub import require_model
 
 WORDS = ("ένα", "δύο", "τρία", "τέσσερα", "πέντε", "έξι", "επτά", "οκτώ")
 
@@ -71,6 +72,7 @@ def test_without_a_model_new_voices_are_paid_unchecked_and_cheats_are_not():
 @pytest.mark.slow
 def test_the_default_model_checks_the_transcripts_that_recur_and_survives_any_clip():
     known = spoken("m1")
+    require_model(SPEECH_ENCODER)
     located = reference.locate_models(VIEW, "", "", print)
     require_trusted(reference.read_located(located))
     wrong = voices.mistranscribed(spoken("m3"), np.random.default_rng(1))
