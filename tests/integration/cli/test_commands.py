@@ -352,14 +352,14 @@ def test_the_plan_shows_the_time_with_and_without_local_steps(home: Path, hydra:
     job = ("job", "create", "--model=mlp", "--data", data, "--steps=400", "--reward=50", "--links=home", "--dry-run")
     for_anyone = " ".join(hydra(*job).stdout.split())
     assert "exchange: synchronous, int8" in for_anyone
-    assert "Mbit/s with 20 local steps: pass --local-steps 20 if you accept" in for_anyone
+    assert "trainers with 20 local steps: pass --local-steps 20 if you accept" in for_anyone
     assert "too few to bound" in for_anyone
 
     friend = "0x" + "1" * 40
     (tmp_path / "job.toml").write_text(f'trainer = ["me", "{friend}"]')
     closed = " ".join(hydra(*job, "--file", str(tmp_path / "job.toml")).stdout.split())
     assert "exchange: every 20 steps" in closed
-    assert "Mbit/s with synchronous steps: pass --local-steps 1" in closed
+    assert "trainers with synchronous steps: pass --local-steps 1" in closed
     assert "you name the trainers" in closed and friend in closed
     assert f"{friend} has no ether" in closed and closed.count("has no ether") == 1
 
