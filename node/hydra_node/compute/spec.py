@@ -183,7 +183,7 @@ class TrainingSpec(EngineSpec, frozen=True, kw_only=True):
         program: CID of the folder with the job's graphs and initial weights.
         first_gradient: The sponsor's digest of the gradient of the first micro-batch. A machine that computes another
             one declines the job.
-        provenance: RowOrigin of the weights and the data.
+        provenance: Origin of the weights and the data.
         audit_rate: The share of the steps that the committee replays in full. At 1, every signer replays every step
             before it certifies it. At 0, not even single contributions are replayed.
     """

@@ -79,24 +79,24 @@ def starting_point(history: EventStore, campaign: int, contributor: str, link_ke
     They may start at the same moment, or the campaign may be sealed. Invitations are evenly spaced, and a stranger's
     point follows from its address. `link_key` is the address of the key in the contributor's link, if any.
     """
-    seats = history.fold(_SEATS, job_id=campaign)
+    ranks = history.fold(_RANKS, job_id=campaign)
     used = [each.invitation for each in history.find(Committed, job_id=campaign, contributor=contributor)]
     for key in (link_key, contributor, *used):
-        if key in seats:
+        if key in ranks:
             # Without the turn, people who are invited one at a time would all start near the end.
-            return (seats[key] / len(seats) + len(seats) * _GOLDEN_RATIO) % 1
+            return (ranks[key] / len(ranks) + len(ranks) * _GOLDEN_RATIO) % 1
     digest = hashlib.sha256(f"{campaign} {contributor.lower()}".encode()).digest()
     return int.from_bytes(digest[:4]) / 2**32
 
 
-def _add_seats(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, int]:
-    seats = previous.copy()
+def _add_ranks(previous: dict[str, int], new: Sequence[Invited]) -> dict[str, int]:
+    ranks = previous.copy()
     for event in new:
-        seats.setdefault(event.invitation, len(seats))
-    return seats
+        ranks.setdefault(event.invitation, len(ranks))
+    return ranks
 
 
-_SEATS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_seats)
+_RANKS: Fold[dict[str, int]] = Fold((Invited,), {}, _add_ranks)
 
 
 def standing_reveals(history: EventStore, campaign: int) -> list[Revealed]:
