@@ -266,6 +266,7 @@ generate: ## rebuild the generated files: lock file (UPGRADE=name), contract bin
 	$(PY) -m scripts.model_table
 	$(WITH_NODE) node scripts/vendor.js
 	$(PY) -m scripts.webassembly
+	$(PY) -m scripts.page_words
 	$(PY) scripts/brownie_home.py
 	HYDRA_GAS_TABLE=write $(BROWNIE_TEST) tests/contracts/test_jobs.py --network hydra-test
 

@@ -48,6 +48,7 @@ nav:
       - tutorials/quickstart.md
       - tutorials/walkthrough.md
       - tutorials/fairer-model.md
+      - tutorials/speech.md
   - How-to guides:
       - how-to/install.md
       - how-to/windows-and-macos.md

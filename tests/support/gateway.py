@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from playwright.sync_api import Browser, BrowserContext, Page, sync_playwright
+from playwright.sync_api import Browser, BrowserContext, Page, expect, sync_playwright
 
-from tests.support.browser import FLAGS, require_browser
+from tests.support.browser import AXE, FLAGS, SCREENSHOTS, accessibility_issues, require_browser
 from tests.support.training.trainers import TrainerProcess, run, stop
 from tests.support.validator.audited_job import STAKE
 from tests.support.validator.validators import PASSWORD, World
@@ -86,9 +86,10 @@ def running_gateway(world: World, name: str, bootstrap: str, *options: str) -> I
 
 
 @contextlib.contextmanager
-def phone_browser() -> Iterator[Browser]:
+def phone_browser(*more_flags: str) -> Iterator[Browser]:
     """Run a Chromium that resolves `HOST`, or skip the test if there is none."""
     chromium, flags = require_browser(), [*FLAGS, "--no-proxy-server", f"--host-resolver-rules=MAP {HOST} 127.0.0.1"]
+    flags += more_flags  # of a repeated flag, the last counts
     with sync_playwright() as playwright, playwright.chromium.launch(executable_path=chromium, args=flags) as browser:
         yield browser
 
@@ -106,6 +107,25 @@ def open_page(phone: BrowserContext, url: str) -> Page:
     page.on("pageerror", lambda error: print(error.stack))
     page.goto(url)
     return page
+
+
+def shows(page: Page, selector: str, text: str) -> None:
+    expect(page.locator(selector)).to_contain_text(text, timeout=TIMEOUT_MS)
+
+
+def submit(page: Page, outcome: str = "Thank you") -> None:
+    """Consent, submit the draft, and wait for the `outcome`."""
+    page.locator("#consent").check()
+    page.locator("#submit").tap()
+    shows(page, "#data-status", outcome)
+
+
+def check_layout(page: Page, name: str) -> None:
+    """Take a screenshot, and check that the page is accessible and fits the phone."""
+    page.evaluate(AXE.read_text(encoding="utf-8"))
+    page.screenshot(path=SCREENSHOTS / f"gateway-{name}.png", full_page=True)
+    assert accessibility_issues(page) == []
+    assert page.evaluate("innerWidth") == 360, "a phone zooms out to fit a wider page"
 
 
 @contextlib.asynccontextmanager

@@ -1,14 +1,21 @@
 """Hosted networks for tests. They use free ports, and leave no entry for the next boot."""
 
 import contextlib
+import os
+import re
+import shutil
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+import pytest
+
 from hydra_node import Client, Config, HostedNetwork
 from hydra_node.devnet.chains import free_port
 from hydra_node.hosting.folder import HostFolder
+from hydra_node.system import supervisor
 from tests.support.commands import PASSWORD
+from tests.support.paths import ROOT
 
 
 @dataclass(frozen=True)
@@ -46,3 +53,24 @@ def hosted(home: Path, address: str = "127.0.0.1", **options: object) -> Iterato
             owner.volunteer.stop()
         finally:
             network.stop()
+
+
+@contextlib.contextmanager
+def documented_proxy(folder: Path, name: str, page_port: int) -> Iterator[supervisor.Child]:
+    """Run the hosting guide's Caddyfile at `name`, or skip the test. Its authority is a root.crt in `folder`."""
+    if not shutil.which("caddy"):
+        pytest.skip("Caddy is not installed; on Debian: sudo apt-get install -y caddy")
+    guide = (ROOT / "docs/how-to/host.md").read_text(encoding="utf-8")
+    (site,) = re.findall(r"```caddyfile\n(.*?)```", guide, re.DOTALL)
+    # A test must not take port 80, ask a public authority, or add Caddy's own to the system's.
+    harmless = "{\nadmin off\nauto_https disable_redirects\nlocal_certs\nskip_install_trust\n}\n"
+    (folder / "Caddyfile").write_text(
+        harmless + site.replace("8480", str(page_port)).replace("hydra.example.org", name)
+    )
+    command = ["caddy", "run", "--config", str(folder / "Caddyfile")]
+    environment = {"PATH": os.defpath, "HOME": str(folder)}
+    caddy = supervisor.start("Caddy", command, folder / "caddy.log", environment=environment)
+    try:
+        yield caddy
+    finally:
+        caddy.stop()

@@ -12,6 +12,7 @@ from aiohttp.typedefs import Handler
 
 from hydra_node.chain.rpc.errors import RpcError, RpcUnavailableError
 from hydra_node.errors import HydraError
+from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.address import default_route_host
 from hydra_node.web.server import WebServer
 
@@ -19,9 +20,10 @@ STATIC = Path(__file__).parent / "static"
 HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; worker-src 'self'; style-src 'self'; "
-        "manifest-src 'self'; "
+        "manifest-src 'self'; media-src blob:; "
         "img-src 'self' data: blob:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     ),
+    "Permissions-Policy": "microphone=(self)",
     "Cache-Control": "no-cache",
     # Only a page that is isolated from other sites may share memory between threads, and so use several cores.
     "Cross-Origin-Opener-Policy": "same-origin",
@@ -39,7 +41,8 @@ _log = logging.getLogger(__name__)
 class Gateway(WebServer):
     """The page that phones open, with the `routes` of a `DataApi` and a `ComputeService`.
 
-    With `admits`, it serves only visitors who have opened a link with a valid `?pass=`.
+    With `admits`, it serves only visitors who have opened a link with a valid `?pass=`. Without a `translation`, the
+    page is in English.
     """
 
     def __init__(
@@ -49,14 +52,25 @@ class Gateway(WebServer):
         public_url: str = "",
         behind_proxy: bool = False,
         admits: Admits | None = None,
+        translation: Translation | None = None,
     ) -> None:
+        refusal = "This network is private. Ask its host for a link, or for a new one."
+        if translation is not None:
+            routes = [*routes, web.get("/static/translation.js", partial(_serve_script, translation.to_module()))]
+            refusal = translation.words.get(refusal) or refusal  # it is shown in place of the page
         middlewares = [_hide_endpoint]
         if admits is not None:
-            middlewares.append(web.middleware(partial(_require_pass, admits, public_url.startswith("https:"))))
+            middlewares.append(web.middleware(partial(_require_pass, admits, public_url.startswith("https:"), refusal)))
         super().__init__(STATIC, HEADERS, routes, *middlewares, public_url=public_url, behind_proxy=behind_proxy)
 
 
-async def _require_pass(admits: Admits, is_https: bool, request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _serve_script(script: bytes, _request: web.Request) -> web.StreamResponse:
+    return web.Response(body=script, content_type="text/javascript")
+
+
+async def _require_pass(
+    admits: Admits, is_https: bool, refusal: str, request: web.Request, handler: Handler
+) -> web.StreamResponse:
     """Check the pass in a link, and save it in a cookie, with which the page's own requests are then admitted."""
     if request.path.startswith("/static/"):  # only Hydra's code, some of which browsers fetch without cookies
         return await handler(request)
@@ -66,7 +80,7 @@ async def _require_pass(admits: Admits, is_https: bool, request: web.Request, ha
         response.set_cookie(PASS, in_link, max_age=_PASS_SECONDS, secure=is_https, httponly=True, samesite="Lax")
         return response
     if not admits(request.cookies.get(PASS, "")):
-        raise web.HTTPForbidden(text="This network is private. Ask its host for a link, or for a new one.")
+        raise web.HTTPForbidden(text=refusal)
     return await handler(request)
 
 

@@ -26,6 +26,7 @@ from hydra_node.gateway.pay import invitations
 from hydra_node.gateway.pay.ledger import PayoutBook, ledger_path
 from hydra_node.gateway.pay.payouts import Payouts
 from hydra_node.gateway.server import Admits, Gateway, is_loopback, link, load_certificate
+from hydra_node.gateway.translation import Translation
 from hydra_node.p2p.host import Host, parse_listen
 from hydra_node.p2p.tasks import race
 from hydra_node.roles.participant.account import Amount, confirm_stake, positive_amount
@@ -35,6 +36,7 @@ from hydra_node.roles.trainer.options import TrainerOptions
 from hydra_node.session.node import WalletNode
 from hydra_node.session.operation import Operation
 from hydra_node.session.registry import Registration
+from hydra_node.session.session import Session
 from hydra_node.system.options import Flag, Options
 from hydra_node.system.spelling import api_function
 
@@ -55,6 +57,8 @@ class GatewayOptions(Options):
     """PEM certificate chain, to serve HTTPS."""
     key: Path | None = None
     """PEM private key of the certificate."""
+    translation: Path | None = None
+    """JSON file with the page's words in another language."""
     relay_budget: Amount = "500"
     """Limit on a day's fees plus open bonds, in tokens."""
     gas_budget: Annotated[float, Meta(ge=0, le=1_000_000)] = 0.1
@@ -100,6 +104,7 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
     address, port = parse_listen(options.web)
     tls = load_certificate(options.certificate, options.key)
     session = client.session
+    translation = _load_translation(options.translation, session)
     node = WalletNode(session)
     limits = limit_source(session.config)
     chain = session.connect(signing=True, daemon=True)
@@ -141,22 +146,39 @@ def run_gateway(client: Client, options: GatewayOptions, admits: Admits | None =
             await stack.enter_async_context(relayer.running())
             compute = ComputeService(chain, ledger, terms, payouts.keep_inputs, trains=trains)
             routes: list[AbstractRouteDef] = [*DataApi(relayer, options.public_rpc).routes(), *compute.routes()]
-            server = Gateway(routes, public_url=options.public_url, behind_proxy=options.behind_proxy, admits=admits)
+            server = Gateway(
+                routes,
+                public_url=options.public_url,
+                behind_proxy=options.behind_proxy,
+                admits=admits,
+                translation=translation,
+            )
             async with server.running(address, port, tls) as chosen:
                 url = options.public_url or link(address, chosen, secure=tls is not None)
                 with ledger.transaction() as db:
                     invitations.remember_page(db, url)
-                text = f"press Ctrl-C to stop; the gateway is at {url}"
-                if is_loopback(url):
-                    text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{chosen}"
-                if trains:
-                    text += "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
-                else:
-                    text += "\nit only collects data; to train with browsers too, pass --stake"
-                report(GatewayStarted(text, url, chosen, str(host.address)))
+                report(GatewayStarted(_describe_start(url, chosen, trains=trains), url, chosen, str(host.address)))
                 await race(work(host, compute, payouts, me, report), payouts.run())
 
     return session.start(run, daemon=chain)
+
+
+def _load_translation(file: Path | None, session: Session) -> Translation | None:
+    if file is None:
+        return None
+    translation = Translation.load(file)
+    if gaps := translation.describe_gaps():
+        session.note(gaps)
+    return translation
+
+
+def _describe_start(url: str, port: int, *, trains: bool) -> str:
+    text = f"press Ctrl-C to stop; the gateway is at {url}"
+    if is_loopback(url):
+        text += f"\nonly this computer can open it; for phones, pass --web 0.0.0.0:{port}"
+    if trains:
+        return text + "\nstrangers must first earn a bond; for devices that you trust: hydra-node device invite"
+    return text + "\nit only collects data; to train with browsers too, pass --stake"
 
 
 def _relay_budget(options: GatewayOptions, currency: Currency) -> Cost:

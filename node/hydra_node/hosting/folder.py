@@ -3,6 +3,7 @@
 host.key          the host's peer key, from which its other keys and all members' accounts are derived
 settings.json     its `HostOptions`
 members.json      members and invitations
+translation.json  the page's words, unless they are English
 chain/            the chain's database
 deployment.json   the contracts' addresses
 validator/ page/  the homes of the services
@@ -80,6 +81,10 @@ class HostFolder:
     @property
     def deployment_file(self) -> Path:
         return self.path / "deployment.json"
+
+    @property
+    def translation_file(self) -> Path:
+        return self.path / "translation.json"
 
     @property
     def run_folder(self) -> Path:

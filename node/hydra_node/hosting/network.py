@@ -23,6 +23,7 @@ from hydra_node.devnet.services import environment_for
 from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.events import Busy
 from hydra_node.gateway import server as gateway
+from hydra_node.gateway.translation import Translation
 from hydra_node.hosting import backup, contributions, operator_api, reach
 from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
 from hydra_node.hosting.members import HostInvitation, MemberBook
@@ -35,7 +36,7 @@ from hydra_node.roles.participant.account import Amount, positive_amount
 from hydra_node.roles.participant.join_link import InvitationLink
 from hydra_node.session import config as settings
 from hydra_node.system import autostart, extras, supervisor
-from hydra_node.system.filesystem import private_directory
+from hydra_node.system.filesystem import private_directory, write_private
 from hydra_node.system.processes import python_command
 from hydra_node.system.spelling import api_class
 from hydra_node.system.terminal import shell_command
@@ -124,13 +125,16 @@ class HostedNetwork:
         self._session = client.session
         self._folder = HostFolder(client.config.home / "host")
 
-    def start(self, *, restore: str | Path | None = None, **options: Any) -> HostStatus:
+    def start(
+        self, *, restore: str | Path | None = None, translation: str | Path | None = None, **options: Any
+    ) -> HostStatus:
         """Create or resume the network, have it start after a reboot, and make the client's wallet a member.
 
         It is safe to repeat. A new network gets an invitation for 50 members.
 
         Args:
             restore: A file from `backup` to start from. The home must not host a network yet.
+            translation: A JSON file with the words of the page for phones. The network keeps a copy.
             **options: Fields of `HostOptions`, such as `address="hydra.example.org"`. The others stay as they were.
 
         Raises:
@@ -138,6 +142,7 @@ class HostedNetwork:
         """
         session, folder = self._session, self._folder
         replace(HostOptions(), **options)  # checks them before anything changes
+        words = None if translation is None else Translation.load(Path(translation))
         with self._locked():
             if restore is not None:
                 self._restore(Path(restore))
@@ -149,6 +154,8 @@ class HostedNetwork:
             if wanted != earlier:
                 supervisor.stop(folder.record_file)
             folder.save_options(wanted)
+            if words is not None:
+                self._translate_page(words)
             if not folder.exists():
                 Identity.load_or_create(folder.key_file)
             state = self._launch()
@@ -194,6 +201,14 @@ class HostedNetwork:
             invitations=[self._links(each, found.addresses) for each in invitations],
             log=self._folder.log_file,
         )
+
+    def page_link(self) -> str:
+        """Return the link that admits phones to the page, or "" unless the client uses a network that it hosts."""
+        if not (self._folder.exists() and self._session.host_key == self._folder.identity().public_key):
+            return ""
+        # The group's invitation, and not one that was made for a single person.
+        widest = max(self.status().invitations, key=lambda each: each.uses_left, default=None)
+        return widest.page_link if widest else ""
 
     def members(self) -> list[MemberStatus]:
         """List the members with what each has contributed. Raises HydraError if the network is not running."""
@@ -297,6 +312,15 @@ class HostedNetwork:
                 f"to your earlier wallet; to use it, copy its file to {self._session.keystore}, "
                 "and run: hydra-node join LINK --wallet NAME"
             )
+
+    def _translate_page(self, translation: Translation) -> None:
+        file = self._folder.translation_file
+        encoded = msgspec.json.encode(translation)
+        if not file.exists() or file.read_bytes() != encoded:
+            supervisor.stop(self._folder.record_file)  # the page reads it when it starts
+            write_private(file, encoded)
+        if gaps := translation.describe_gaps():
+            self._session.note(gaps)
 
     def _prepare_to_join(self) -> None:
         """Fail, or ask for the password, before anything has started."""

@@ -15,16 +15,19 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Event
 from hydra_node.gateway.service import GatewayOptions, run_gateway
 from hydra_node.hosting import reach
-from hydra_node.hosting.folder import LOOPBACK, HostFolder, HostOptions
+from hydra_node.hosting.folder import LOOPBACK, HostFolder
 from hydra_node.hosting.members import MemberBook
 from hydra_node.system import logs, processes
 
 RELAY_BUDGET = 1_000_000
 GAS_BUDGET = 1000
+DISK_BUDGET = 16_384
+"""In MiB. A class behind one router gets a quarter, which holds about 37 hours of speech."""
 
 
-def gateway_options(options: HostOptions) -> GatewayOptions:
+def gateway_options(folder: HostFolder) -> GatewayOptions:
     """Return the page's options. Behind a proxy it listens on loopback, so that nobody can go around the proxy."""
+    options = folder.options()
     host = LOOPBACK if options.proxy_url else reach.listen_host(options)
     return GatewayOptions(
         web=f"{host}:{options.page_port}",
@@ -32,6 +35,8 @@ def gateway_options(options: HostOptions) -> GatewayOptions:
         behind_proxy=bool(options.proxy_url),
         relay_budget=RELAY_BUDGET,
         gas_budget=GAS_BUDGET,
+        disk_budget=DISK_BUDGET,
+        translation=folder.translation_file if folder.translation_file.exists() else None,
     )
 
 
@@ -42,7 +47,7 @@ def main() -> None:
     processes.on_stop_request(signal.default_int_handler)
     try:
         with contextlib.suppress(KeyboardInterrupt, CancelledError):
-            options = gateway_options(folder.options())
+            options = gateway_options(folder)
             run_gateway(Client(on_event=_print), options, partial(_admits, folder.members_file)).result()
     except HydraError as error:
         sys.exit(str(error))

@@ -34,6 +34,7 @@ _TYPES: Final = {
     ".html": "text/html; charset=utf-8",
     ".css": "text/css",
     ".js": "text/javascript",
+    ".json": "application/json",
     ".png": "image/png",
     ".svg": "image/svg+xml",
     ".wasm": "application/wasm",
@@ -71,7 +72,7 @@ class WebServer:
     Args:
         static: The folder with index.html and the files under /static/.
         headers: Sent with every response. They should include a Content Security Policy.
-        routes: Further routes.
+        routes: Further routes, which may replace static files.
         middlewares: Run for the requests that come from this site.
         public_url: The URL that browsers use, if it has a DNS name or belongs to a reverse proxy.
         behind_proxy: Whether to take client addresses from X-Forwarded-For.
@@ -97,7 +98,7 @@ class WebServer:
         )
         self._app[_BEHIND_PROXY] = behind_proxy
         self._app.on_response_prepare.append(self._add_headers)
-        self._app.add_routes([web.get("/", self._static), web.get("/static/{name:.+}", self._static), *routes])
+        self._app.add_routes([*routes, web.get("/", self._static), web.get("/static/{name:.+}", self._static)])
 
     @contextlib.asynccontextmanager
     async def running(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> AsyncIterator[int]:

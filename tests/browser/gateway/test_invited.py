@@ -6,8 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
-from playwright.sync_api import Page, Request, expect
+from playwright.sync_api import Request, expect
 
 from hydra_node.chain.bindings.events import Committed
 from hydra_node.datasets.items import pack
@@ -16,13 +15,21 @@ from hydra_node.datasets.readers.table import open_table
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.roles.participant.invitation_links import key_of, new_link
 from hydra_node.roles.sponsor.campaigns.inviting import invite
-from tests.support.browser import AXE, SCREENSHOTS, Background, accessibility_issues
+from tests.support.browser import Background
 from tests.support.chain.committee import form_committee
-from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
+from tests.support.gateway import (
+    check_layout,
+    new_phone,
+    open_page,
+    phone_browser,
+    running_gateway,
+    shows,
+)
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, OFFER, TERMS, World, quiet, running_world
 
@@ -53,36 +60,28 @@ async def sponsoring(world: World) -> AsyncIterator[Host]:
             file = world.folder / f"{title}.csv"
             file.write_text("\n".join(lines))
             with open_table(file, ReadOptions(), print) as table:
-                schema = ItemSchema(**infer_schema(table))
-                found = to_items(table, schema)
-            wants = parse_wants(["Refunds: label=refund"], schema)
-            is_text = schema.modality == "text"
+                view = RowView(infer_columns(table))
+                found = to_items(table, view.columns)
+            wants = parse_wants(["Refunds: label=refund"], view)
+            is_text = view.modality == "text"
             policy = CampaignPolicy(
                 title=title,
                 instructions=INSTRUCTIONS,
-                item_schema=schema,
-                reference=str(await sponsor.add(pack(schema, found))),
+                columns=view.columns,
+                reference=str(await sponsor.add(pack(found))),
                 license="CC0-1.0",
                 consent=CONSENT,
                 max_items=100,
                 price_wei=95 * HYDRA // 10,
                 wants=wants,
-                reference_counts=count_reference(schema, wants, found),
+                reference_counts=count_reference(view, wants, found),
                 languages=("en", "sw") if is_text else (),
             )
-            number = await sponsor.open_campaign(policy, OFFER, replace(TERMS, invited_only=not is_text))
+            number = await sponsor.open_campaign(
+                policy, OFFER, replace(TERMS, price=policy.price_wei, invited_only=not is_text)
+            )
             form_committee(sponsor.client, number)
         yield host
-
-
-def shows(page: Page, selector: str, text: str) -> None:
-    expect(page.locator(selector)).to_contain_text(text, timeout=TIMEOUT_MS)
-
-
-def check_layout(page: Page, name: str) -> None:
-    page.evaluate(AXE.read_text(encoding="utf-8"))
-    page.screenshot(path=SCREENSHOTS / f"invited-{name}.png", full_page=True)
-    assert accessibility_issues(page) == []
 
 
 def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
@@ -100,11 +99,11 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
         phone = new_phone(browser)
         phone.on("request", lambda request: requests.append(request))  # noqa: PLW0108  Playwright takes no built-in
         page = open_page(phone, link)
-        shows(page, "#admission", "You are invited for up to 13 items")
+        shows(page, "#admission", "You are invited. This pay is guaranteed for up to 13 items")
         shows(page, "#examples", "Where is my refund?")
-        for first in (INSTRUCTIONS, "English, Swahili", "Up to 9.5 HYDRA an item"):
+        for first in (INSTRUCTIONS, "English, Swahili", "9.5 HYDRA for each item"):
             expect(page.get_by_text(first)).to_be_in_viewport()
-        check_layout(page, "first-screen")
+        check_layout(page, "invited")
 
         page.get_by_label("Texts, one per line").fill("\n".join(f"Can it come in {n} days?" for n in range(14)))
         page.get_by_role("button", name="Add texts").tap()
@@ -124,9 +123,9 @@ def test_a_link_serves_one_phone_up_to_its_cap(world: World) -> None:
         shows(other, "#admission", "used by another account")
         expect(other.get_by_label("Texts, one per line")).to_be_hidden()
         other.get_by_role("button", name="Go on without the invitation").tap()
-        shows(other, "#admission", "Only invited contributors earn bonuses. Up to 13 invited items")
+        shows(other, "#admission", "If you submit now, this pay is guaranteed for up to 87 items")
         check_layout(other, "stranger")
         other.get_by_label("Campaign").select_option(label="Orders")
-        shows(other, "#examples", "city: Lima")
+        shows(other, "#examples", "Lima")
         shows(other, "#admission", "by invitation only")
         check_layout(other, "rows")

@@ -12,7 +12,6 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from hydra_node.protocol.campaigns.item_schema import ItemSchema
 from PIL import Image
 from playwright.sync_api import Page, expect
 
@@ -20,19 +19,30 @@ from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import BondSettled, Claimed, Committed, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.datasets import images
+from hydra_node.datasets import images, items
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.items import pack
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.gateway.data.uploads import HEADER
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.coverage import count_reference
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.reading import infer_schema, to_items
+from hydra_node.protocol.campaigns.reading import infer_columns, to_items
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.terms import Offer
-from tests.support.browser import ANNOUNCE, AXE, SCREENSHOTS, TITLE, Background, BrowserWallet, accessibility_issues
+from tests.support.browser import ANNOUNCE, TITLE, Background, BrowserWallet
 from tests.support.data import require_data
-from tests.support.gateway import TIMEOUT_MS, new_phone, open_page, phone_browser, running_gateway
+from tests.support.gateway import (
+    TIMEOUT_MS,
+    check_layout,
+    new_phone,
+    open_page,
+    phone_browser,
+    running_gateway,
+    submit,
+)
 from tests.support.validator.sponsor import Sponsor
 from tests.support.validator.validators import HYDRA, TERMS, WINDOW, World, eventually, quiet, running_world
 
@@ -45,7 +55,7 @@ ORIENTATION, GPS = 0x0112, 0x8825
 RECORD_UPLOADS = """
 const send = fetch;
 window.uploads = [];
-window.fetch = (url, options) => (options?.body && uploads.push([...options.body]), send(url, options));
+window.fetch = (url, options) => (options?.body && uploads.push([...new Uint8Array(options.body)]), send(url, options));
 """
 
 
@@ -82,14 +92,14 @@ async def sponsoring(world: World, references: dict[str, Path]) -> AsyncIterator
         for index, (title, path) in enumerate(references.items()):
             with open_table(path, ReadOptions(), print) as table:
                 image_size = SHAPE[0] if path.is_dir() else None
-                schema = ItemSchema(**infer_schema(table, image_size=image_size))
-                found = to_items(table, schema)
-            reference = str(await sponsor.add(pack(schema, found)))
-            wants = parse_wants(WANTS[schema.modality], schema)
+                view = RowView(infer_columns(table, image_size=image_size))
+                found = to_items(table, view.columns)
+            reference = str(await sponsor.add(pack(found)))
+            wants = parse_wants(WANTS[view.modality], view)
             terms = {"license": "CC0-1.0", "consent": CONSENT, "max_items": 100, "sealed": not index}
-            terms |= {"wants": wants, "reference_counts": count_reference(schema, wants, found)}
-            policy = CampaignPolicy.from_fields(
-                title=title, item_schema=schema, reference=reference, price_wei=10**20, **terms
+            terms |= {"wants": wants, "reference_counts": count_reference(view, wants, found)}
+            policy = CampaignPolicy(
+                title=title, columns=view.columns, reference=reference, price_wei=TERMS.price, **terms
             )
             await sponsor.open_campaign(policy, OFFER, TERMS)
         yield host
@@ -113,13 +123,6 @@ def choose(page: Page, title: str) -> None:
     page.get_by_label("Campaign").select_option(label=title)
 
 
-def submit(page: Page) -> None:
-    page.get_by_label(CONSENT).check()
-    page.get_by_role("button", name="Submit").tap()
-    expect(page.locator("#data-status")).to_contain_text("Thank you", timeout=TIMEOUT_MS)
-    expect(page.locator("#submitted")).to_contain_text("You can close this page")
-
-
 def submit_texts(page: Page, lines: list[str]) -> None:
     choose(page, TITLE)
     page.get_by_label("Texts, one per line").fill("\n".join([*lines, "long " * 300, "Write to ada@example.com"]))
@@ -128,18 +131,11 @@ def submit_texts(page: Page, lines: list[str]) -> None:
     check_layout(page, "texts")
     page.get_by_label(CONSENT).check()
     page.get_by_role("button", name="Submit").tap()
-    expect(page.get_by_role("dialog")).to_contain_text(f"Text {len(lines) + 1}: e-mail address", timeout=TIMEOUT_MS)
+    expect(page.get_by_role("dialog")).to_contain_text(f"Item {len(lines) + 1}: e-mail address", timeout=TIMEOUT_MS)
     check_layout(page, "personal-data")
-    page.get_by_role("button", name="Leave these texts out").tap()
+    page.get_by_role("button", name="Leave these items out").tap()
     expect(page.locator("#items li")).to_have_count(len(lines))
     submit(page)
-
-
-def check_layout(page: Page, name: str) -> None:
-    page.evaluate(AXE.read_text(encoding="utf-8"))
-    page.screenshot(path=SCREENSHOTS / f"gateway-{name}.png", full_page=True)
-    assert accessibility_issues(page) == []
-    assert page.evaluate("innerWidth") == 360, "a phone zooms out to fit a wider page"
 
 
 def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
@@ -159,12 +155,18 @@ def submit_photos(page: Page, photos: dict[str, list[bytes]]) -> None:
     page.evaluate(f"() => {{ {RECORD_UPLOADS} }}")
     submit(page)
 
-    # The only body holds labels and upright pixels, and has no room for metadata.
+    # The only body holds labels and upright pixels in their own shape, and has no room for metadata.
     (body,) = page.evaluate("uploads")
-    sent = np.array(body, np.uint8).reshape(20, 4 + np.prod(SHAPE))
-    assert sent[:, :4].tolist() == [[0, 0, 0, 0]] * 10 + [[1, 0, 0, 0]] * 10
-    wanted = np.array([images.to_pixels(images.decode(photo), SHAPE) for each in photos.values() for photo in each])
-    assert np.abs(sent[:, 4:] - wanted.reshape(20, -1).astype(int)).mean(axis=1).max() < 6
+    upload = io.BytesIO(bytes(body))
+    columns = [Column("image", "image", shape=SHAPE), Column("label", "category", "label", names=tuple(photos))]
+    for label, originals in photos.items():
+        for index, photo in enumerate(originals):
+            _, length = HEADER.unpack(upload.read(HEADER.size))
+            cells = items.decode(columns, upload.read(length))
+            wanted = images.to_pixels(images.decode(photo), (48, 36, 3) if index % 2 else cells["image"].shape)
+            assert cells["label"] == label
+            assert np.abs(cells["image"] - wanted.astype(int)).mean() < 6
+    assert not upload.read()
 
 
 def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: World) -> None:
@@ -192,7 +194,7 @@ def test_a_phone_sees_examples_and_keeps_photos_that_the_gateway_loses(world: Wo
 
         choose(page, "Sealed")
         expect(page.locator("#examples img")).to_have_count(0)
-        assert page.evaluate("fetch('/data/campaigns/1/examples/0.jpg').then((response) => response.status)") == 404
+        assert page.evaluate("fetch('/data/campaigns/1/examples').then((response) => response.json())") == []
 
         submit_photos(page, photos)
         (first_upload,) = page.evaluate("uploads")
@@ -247,11 +249,10 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
 
         gateway.start()
         wait_for_events(background, client, Committed, 3)
-        world.rpc.request("evm_increaseTime", WINDOW)
         wait_for_events(background, client, Revealed, 3)
         gateway.kill()
         gateway.start()
-        world.rpc.request("evm_increaseTime", WINDOW)
+        world.rpc.request("evm_increaseTime", OFFER.duration)
         wait_for_events(background, client, Claimed, 3)
         wait_for_events(background, client, BondSettled, 3)
 
@@ -262,7 +263,7 @@ def test_phones_submit_leave_and_are_paid(world: World) -> None:
             assert page.locator(".verdict.good").count() >= 15
         expect(pages[1].locator(".verdict").last).to_have_text("Rejected: a copy of another item")
         accepted = pages[0].locator(".verdict.good").count()
-        expect(pages[0].locator("#submitted tr", has_text="In color")).to_contain_text(f"{accepted} of 20")
+        expect(pages[0].locator("#submitted tr", has_text="In color")).to_contain_text(f"{accepted}/20")
         check_layout(pages[0], "verdicts")
         balances = [client.token.balance_of(account) for account in accounts]
         assert sorted(balances) == sorted(event.amount for event in client.history.find(Claimed))

@@ -1,8 +1,6 @@
 """A hosted network is restarted, damaged, backed up and moved, and gives phones HTTPS."""
 
 import json
-import os
-import re
 import shutil
 import socket
 import time
@@ -24,8 +22,7 @@ from hydra_node.events import AwaitingFunds, Event
 from hydra_node.session.node import WalletNode
 from hydra_node.system import supervisor
 from tests.support.commands import PASSWORD, run_in
-from tests.support.hosting import Hosted, hosted
-from tests.support.paths import ROOT
+from tests.support.hosting import Hosted, documented_proxy, hosted
 
 pytestmark = pytest.mark.slow
 HYDRA = 10**18
@@ -141,35 +138,25 @@ def test_bad_input_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_the_documented_proxy_gives_phones_https(tmp_path: Path) -> None:
-    if not shutil.which("caddy"):
-        pytest.skip("Caddy is not installed; on Debian: sudo apt-get install -y caddy")
     name = f"localhost:{free_port()}"  # for which Caddy issues a certificate of its own
-    with hosted(tmp_path / "host", public_url=f"https://{name}") as host:
-        guide = (ROOT / "docs/how-to/host.md").read_text(encoding="utf-8")
-        site = re.search(r"```caddyfile\n(.*?)```", guide, re.DOTALL)[1].replace("hydra.example.org", name)
-        # The test must neither take port 80 nor add Caddy's authority to the system's.
-        harmless = "{\nadmin off\nauto_https disable_redirects\nskip_install_trust\n}\n"
-        (tmp_path / "Caddyfile").write_text(harmless + site.replace("8480", str(host.folder.options().page_port)))
-        command = ["caddy", "run", "--config", str(tmp_path / "Caddyfile")]
-        environment = {"PATH": os.defpath, "HOME": str(tmp_path)}
-        caddy = supervisor.start("Caddy", command, tmp_path / "caddy.log", environment=environment)
-        try:
-            authority = caddy.wait_until_ready(lambda: next(tmp_path.rglob("root.crt"), None), 60)
-            link = host.network.invite().page_link
-            assert link.startswith(f"https://{name}/?pass=")
-            with requests.Session() as phone:
-                phone.trust_env, phone.verify = False, str(authority)
+    with (
+        hosted(tmp_path / "host", public_url=f"https://{name}") as host,
+        documented_proxy(tmp_path, name, host.folder.options().page_port) as caddy,
+    ):
+        authority = caddy.wait_until_ready(lambda: next(tmp_path.rglob("root.crt"), None), 60)
+        link = host.network.invite().page_link
+        assert link.startswith(f"https://{name}/?pass=")
+        with requests.Session() as phone:
+            phone.trust_env, phone.verify = False, str(authority)
 
-                def opened() -> requests.Response | None:
-                    try:
-                        return phone.get(link)
-                    except requests.ConnectionError:  # the certificate is still being issued
-                        return None
+            def opened() -> requests.Response | None:
+                try:
+                    return phone.get(link)
+                except requests.ConnectionError:  # the certificate is still being issued
+                    return None
 
-                assert "Secure" in caddy.wait_until_ready(opened, 60).headers["Set-Cookie"]
-                origin = {"Origin": f"https://{name}"}
-                assert json.loads(phone.get(f"https://{name}/data/campaigns", headers=origin).text)["campaigns"] == []
-                phone.cookies.clear()
-                assert phone.get(f"https://{name}/data/campaigns").status_code == 403
-        finally:
-            caddy.stop()
+            assert "Secure" in caddy.wait_until_ready(opened, 60).headers["Set-Cookie"]
+            origin = {"Origin": f"https://{name}"}
+            assert json.loads(phone.get(f"https://{name}/data/campaigns", headers=origin).text)["campaigns"] == []
+            phone.cookies.clear()
+            assert phone.get(f"https://{name}/data/campaigns").status_code == 403

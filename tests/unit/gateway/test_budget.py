@@ -51,3 +51,13 @@ def test_an_account_is_limited_across_subnets_for_a_day() -> None:
     with pytest.raises(RelayRefusedError, match="this account"):
         admit(BUDGET, charges, BudgetCharge("new", "ada", FREE))
     admit(BUDGET, [each._replace(recent=False) for each in charges], BudgetCharge("new", "ada", FREE))
+
+
+def test_an_invited_class_behind_one_router_is_limited_only_by_what_it_costs() -> None:
+    charges: list[BudgetCharge] = []
+    for _, pupil in itertools.product(range(10), range(30)):
+        admit(BUDGET, charges, new := BudgetCharge("school", str(pupil), FREE, is_invited=True))
+        charges.append(new)
+    admit(BUDGET, charges, BudgetCharge("school", "stranger", FREE))
+    with pytest.raises(RelayRefusedError, match="gas budget"):  # anybody can open a campaign and invite itself
+        admit(BUDGET, charges, BudgetCharge("school", "0", Cost(0, 26, 0), is_invited=True))

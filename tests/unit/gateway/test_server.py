@@ -22,19 +22,31 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hydra_node.chain.rpc.errors import RpcUnavailableError
+from hydra_node.datasets import items
 from hydra_node.errors import HydraError
 from hydra_node.gateway import server
-from hydra_node.gateway.data import relayer, routes
+from hydra_node.gateway.data import relayer, routes, uploads
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.p2p import tasks
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.web import server as web_server
+from tests.support.items import array_view, raw_item, text_view
 
-SCHEMA = {"modality": "image", "dtype": "u1", "shape": (24, 24), "scale": 255, "classes": 2}
-POLICY = CampaignPolicy.from_fields(
-    title="t", item_schema=SCHEMA, reference="", license="CC0-1.0", consent="c", max_items=12, price_wei=1
-)
-UPLOAD, FULL = f"/data/submissions?campaign=1&account=0x{'1' * 40}", bytes(12 * (4 + 24 * 24))
+
+def policy_of(view: RowView) -> CampaignPolicy:
+    return CampaignPolicy(
+        title="t", columns=view.columns, reference="", license="CC0-1.0", consent="c", max_items=12, price_wei=1
+    )
+
+
+def record(item: bytes) -> bytes:
+    return uploads.HEADER.pack(0, len(item)) + item
+
+
+POLICY = policy_of(array_view((24, 24), classes=2))
+UPLOAD = f"/data/submissions?campaign=1&account=0x{'1' * 40}"
+FULL = 12 * record(raw_item(bytes(24 * 24), 0))
 
 
 async def subnet(request: web.Request) -> web.Response:
@@ -49,7 +61,9 @@ async def serving(policy: CampaignPolicy = POLICY, **options: Any) -> AsyncItera
         submission = MagicMock(id=str(next(numbers)), subnet=subnet)
         return MagicMock(submission=submission, payload=b"", authorization={"message": {}})
 
-    api = routes.DataApi(MagicMock(open_campaigns=lambda: {1: policy}, draft=draft, submissions={}))
+    api = routes.DataApi(
+        MagicMock(open_campaigns=lambda: {1: policy}, prompts=lambda _: None, draft=draft, submissions={})
+    )
     async with (
         server.Gateway([web.get("/subnet", subnet), *api.routes()], **options).running("127.0.0.1", 0) as port,
         aiohttp.ClientSession(f"http://127.0.0.1:{port}") as http,
@@ -129,12 +143,10 @@ def test_a_connection_flood_evicts_only_itself(monkeypatch: pytest.MonkeyPatch) 
 
 
 async def test_personal_data_cannot_be_signed_until_the_visitor_keeps_it() -> None:
-    columns = [{"name": "text", "kind": "text", "shape": [20]}]
-    schema = {"modality": "text", "dtype": "u1", "shape": (20,), "scale": 1, "classes": 1, "columns": columns}
-    body = b"".join(bytes(4) + text.ljust(20, b"\0") for text in (b"hello", b"202-555-0142"))
-    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
+    body = b"".join(record(items.join([text])) for text in (b"hello", b"202-555-0142"))
+    async with serving(policy_of(text_view(20))) as (http, _):
         async with http.post(UPLOAD, data=body) as response:
-            assert await response.json() == {"personal_data": [{"index": 1, "found": "phone number ***42"}]}
+            assert await response.json() == {"personal_data": [{"index": 1, "kind": "phone number", "masked": "***42"}]}
         assert await status(http.post("/data/submissions/0?signature=0x")) == 404
         assert await status(http.post(UPLOAD + "&keep_personal_data=true", data=body)) == 200
         assert await status(http.post("/data/submissions/0?signature=0x")) == 200
@@ -145,7 +157,7 @@ async def test_uploads_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     async with serving() as (http, _):
         for _ in range(20):  # refused bytes are released
             assert await status(http.post(UPLOAD, data=FULL + b"x")) == 413
-        for _ in range(routes.MAX_PER_SUBNET + 1):
+        for _ in range(5):  # one more than fit into a subnet's share
             assert await status(http.post(UPLOAD, data=FULL)) == 200
         assert [await status(http.post(f"/data/submissions/{key}?signature=0x")) for key in "011"] == [404, 200, 404]
         for path in (UPLOAD.replace("=1", "=2"), UPLOAD + "&payout=me", "/data/submissions/2?signature=0xz"):
@@ -159,20 +171,39 @@ async def test_unsigned_uploads_of_others_do_not_displace_a_draft(monkeypatch: p
     async with serving(behind_proxy=True) as (http, _):
         assert await status(http.post(UPLOAD, data=FULL)) == 200
         flood = [{"X-Forwarded-For": f"8.8.{subnet}.8"} for subnet in range(4) for _ in range(8)]
-        assert 503 in [await status(http.post(UPLOAD, data=FULL, headers=each)) for each in flood]
+        for each in flood:
+            await status(http.post(UPLOAD, data=FULL, headers=each))
+        assert await status(http.post("/data/submissions/1?signature=0x")) == 404, "the flood displaces itself"
         assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "9.9.9.9"})) == 200
         assert await status(http.post("/data/submissions/0?signature=0x")) == 200
 
 
-@pytest.mark.parametrize("changes", [{"shape": (-4,)}, {"shape": (0,)}, {"classes": 100_000}])
+async def test_a_class_behind_one_router_submits_at_once() -> None:
+    async with serving() as (http, _):
+        assert await asyncio.gather(*(status(http.post(UPLOAD, data=FULL)) for _ in range(30))) == [200] * 30
+        signed = (status(http.post(f"/data/submissions/{key}?signature=0x")) for key in range(30))
+        assert await asyncio.gather(*signed) == [200] * 30
+
+
+async def test_a_damaged_upload_is_refused() -> None:
+    one = record(items.join([b"hello"]))
+    overlong = uploads.HEADER.pack(0, 2**32 - 1) + items.join([b"hello"])
+    async with serving(policy_of(text_view(200))) as (http, _):
+        for body in (b"", one[:-1], one + b"x", 13 * one, overlong, record(items.join([b"\xff"]))):
+            assert await status(http.post(UPLOAD, data=body)) == 400
+        for body in (b"", b"[-1]", b"[" * 9999):
+            assert await status(http.post(f"/data/campaigns/1/prompts?account=0x{'1' * 40}", data=body)) == 400
+
+
+@pytest.mark.parametrize("changes", [{"shape": (-4,)}, {"shape": (0,)}, {"names": list(map(str, range(2000)))}])
 def test_a_policy_that_would_break_the_page_is_not_offered(changes: dict[str, Any]) -> None:
     fields = POLICY.to_dict()
-    fields["item_schema"] |= changes
+    fields["columns"] = [column | changes for column in fields["columns"]]
     document = json.dumps(fields).encode()
     with contextlib.suppress(HydraError):
         ipfs = MagicMock(cat=lambda *_, **__: document)
         job = MagicMock(spec_cid=str(cid_of(b"")), spec_hash=hashlib.sha256(document).digest())
-        assert relayer._read_policy(ipfs, MagicMock(max_items=12), job) is None
+        assert relayer._read_policy(ipfs, MagicMock(max_items=12, price=1), job) is None
 
 
 async def test_stalled_uploads_block_only_their_subnet_until_they_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -182,13 +213,15 @@ async def test_stalled_uploads_block_only_their_subnet_until_they_time_out(monke
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(stalled)
         assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "8.8.8.8"})) == 200
-        assert await status(http.post(UPLOAD, data=FULL)) == 429
+        waiting = asyncio.create_task(status(http.post(UPLOAD, data=FULL)))
+        for _ in range(3):
+            assert await status(http.post(UPLOAD, data=FULL, headers={"X-Forwarded-For": "8.8.8.8"})) == 200
+        assert not waiting.done()
         monkeypatch.setattr(routes, "IDLE_SECONDS", 0.05)
         writer.write(b"x")
         assert b"408" in await reader.readline()
         writer.close()
-        monkeypatch.undo()
-        assert await status(http.post(UPLOAD, data=FULL)) == 200
+        assert await waiting == 200
 
 
 def test_https(tmp_path: Path) -> None:
@@ -245,10 +278,7 @@ async def test_visitors_do_not_learn_the_endpoint() -> None:
         assert response.status == 503
 
 
-@pytest.mark.parametrize(("text", "expected"), [(b"short", 200), (b"long " * 6000, 400)], ids=["padding", "text"])
+@pytest.mark.parametrize(("text", "expected"), [(b"short", 200), (b"long " * 6000, 400)], ids=["short", "long"])
 async def test_the_search_for_personal_data_is_bounded(text: bytes, expected: int) -> None:
-    width = 30_000
-    columns = [{"name": "text", "kind": "text", "shape": [width]}]
-    schema = {"modality": "text", "dtype": "u1", "shape": (width,), "scale": 1, "classes": 1, "columns": columns}
-    async with serving(CampaignPolicy.from_fields(**POLICY.to_dict() | {"item_schema": schema})) as (http, _):
-        assert await status(http.post(UPLOAD, data=12 * (bytes(4) + text.ljust(width, b"\0")))) == expected
+    async with serving(policy_of(text_view(30_000))) as (http, _):
+        assert await status(http.post(UPLOAD, data=12 * record(items.join([text])))) == expected

@@ -10,6 +10,7 @@ from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
+from hydra_node.hosting.network import HostedNetwork
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation
 from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 
@@ -39,7 +40,7 @@ def invite(
         int | None,
         typer.Option(min=1, help="Items that each covers. Default: an equal share, or 1/30 without --count."),
     ] = None,
-    gateway: Annotated[str, typer.Option(help="URL of the gateway that the link opens on a phone.")] = "",
+    gateway: Annotated[str, typer.Option(help="URL of the page that a link opens. Default: that which you host.")] = "",
     revoke: Annotated[bool, typer.Option("--revoke", help="Revoke the unused invitation with this key.")] = False,
     client: Client,
     output: Output,
@@ -60,6 +61,8 @@ def invite(
         campaign.revoke_invitation(address)
         output.event("revoked", f"revoked invitation {address}", key=address)
         return
+    if address is None and not gateway:
+        gateway = HostedNetwork(client).page_link()
     if count:
         invitations = campaign.invite_group(count, max_items=max_items, gateway=gateway)
     else:

@@ -27,6 +27,9 @@ from hydra_node.system.terminal import pluralize
 def start(
     options: Annotated[dict[str, Any], FlagsOf(HostOptions)],
     restore: Annotated[Path | None, typer.Option(help="Start from a file that `host backup` has written.")] = None,
+    translation: Annotated[
+        Path | None, typer.Option(help="JSON file with the page's words in another language.")
+    ] = None,
     *,
     client: Client,
     output: Output,
@@ -38,7 +41,7 @@ def start(
 
     Example: hydra-node host start
     """
-    found = HostedNetwork(client).start(restore=restore, **options)
+    found = HostedNetwork(client).start(restore=restore, translation=translation, **options)
     _show_status(output, found)
     usable = [each for each in found.invitations if each.uses_left]
     if usable:
@@ -158,7 +161,8 @@ def _show_invitation(output: Output, invitation: InvitationLinks) -> None:
         f"Phones open {invitation.page_link}"
     )
     if not invitation.page_link.startswith("https:"):
-        text += "\nThat page is not encrypted, so use it only in a local network; for HTTPS, see --public-url."
+        text += "\nThat page is not encrypted, so it suits only a local network, and gets no microphone;"
+        text += " for HTTPS, see --public-url."
     output.event("invitation", text, **asdict(invitation))
     if not output.as_json:
         segno.make_qr(invitation.page_link).terminal(compact=True)

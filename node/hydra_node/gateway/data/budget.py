@@ -32,6 +32,7 @@ class BudgetCharge(NamedTuple):
     account: str
     cost: Cost
     recent: bool = True
+    is_invited: bool = False
 
 
 def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool:
@@ -42,20 +43,32 @@ def fits_share(used: Counter[str], subnet: str, amount: int, limit: int) -> bool
 
 def admit(budget: Cost, charges: Sequence[BudgetCharge], new: BudgetCharge) -> None:
     """Raise RelayRefusedError unless `new` fits beside the `charges` of earlier submissions."""
-    remedy = "try again tomorrow, or use another gateway"
 
-    def require_share(name: str, used: Counter[str], amount: int, limit: int) -> None:
-        if not fits_share(used, new.subnet, amount, limit):
-            raise RelayRefusedError(
-                f"this submission exceeds your network's share of the gateway's {name} budget", remedy=remedy
-            )
-
-    recent = [each for each in charges if each.recent]
-    if [each.account for each in recent].count(new.account) >= MAX_DAILY_PER_ACCOUNT:
-        raise RelayRefusedError("this account has reached its daily number of submissions", remedy=remedy)
-    for resource, name in enumerate(("token", "gas", "disk")):
+    def fits(resource: str) -> bool:
         used = Counter[str]()
         for each in charges:
-            used[each.subnet] += each.cost[resource]
-        require_share(name, used, new.cost[resource], budget[resource])
-    require_share("submission", Counter(each.subnet for each in recent), 1, MAX_DAILY)
+            used[each.subnet] += getattr(each.cost, resource)
+        return fits_share(used, new.subnet, getattr(new.cost, resource), getattr(budget, resource))
+
+    # These hold for invited visitors too, because anybody can open a campaign and invite itself.
+    if not fits("tokens"):
+        raise RelayRefusedError(
+            "your network has used its share of the gateway's token budget", remedy="tell its operator"
+        )
+    if not fits("gas"):
+        raise RelayRefusedError(
+            "your network has used its share of the gateway's gas budget", remedy="tell its operator"
+        )
+    if not fits("disk"):
+        raise RelayRefusedError(
+            "your network has used its share of the gateway's disk budget", remedy="tell its operator"
+        )
+
+    # A class shares one address, and may submit item by item. Its campaign bounds the number of its submissions.
+    if new.is_invited:
+        return
+    counted = [each for each in charges if each.recent and not each.is_invited]
+    if [each.account for each in counted].count(new.account) >= MAX_DAILY_PER_ACCOUNT:
+        raise RelayRefusedError("this account has reached its daily number of submissions", remedy="try again tomorrow")
+    if not fits_share(Counter(each.subnet for each in counted), new.subnet, 1, MAX_DAILY):
+        raise RelayRefusedError("your network has reached its daily number of submissions", remedy="try again tomorrow")

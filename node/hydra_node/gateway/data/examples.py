@@ -1,44 +1,35 @@
-"""Example photos, texts and rows, which show contributors what a campaign wants.
+"""Example rows, which show contributors what a campaign wants.
 
-They come from the sponsor's public reference set, never from a submission. Its items are raw pixels, so no stranger's
-file reaches an image decoder.
+They come from the sponsor's public reference set, never from a submission. Its items hold raw pixels and samples, so no
+stranger's file reaches a decoder.
 """
 
-import io
 import logging
 from collections import defaultdict
 from itertools import chain, zip_longest
-from typing import NamedTuple
-
-import numpy as np
-from PIL import Image
 
 from hydra_node.datasets import items
-from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import MalformedSubmissionError
+from hydra_node.gateway.data.previews import Preview, preview_row
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
-from hydra_node.protocol.campaigns.view import RowView, written_texts
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.web.cache import DocumentCache
 
 MAX_EXAMPLES = 12
+MAX_RECORDINGS = 2
+"""A visitor downloads 43 kB for each second of them."""
 MAX_REFERENCE_BYTES = 64 << 20
 THUMBNAIL_SIDE = 192
 MAX_CHARACTERS = 300
 
 _log = logging.getLogger(__name__)
 
-
-class Example(NamedTuple):
-    """The index of an item's class, and the item as a small JPEG file or as a short text."""
-
-    label: int
-    image: bytes = b""
-    text: str = ""
+Example = list[Preview]
 
 
 def examples_of(cache: DocumentCache, store: BlockStore, policy: CampaignPolicy) -> list[Example]:
@@ -80,32 +71,11 @@ def _read(ipfs: IpfsClient, reference: str, view: RowView) -> list[Example]:
     for item in payload:
         classes[view.label(item)].append(item)
     in_turns = chain.from_iterable(zip_longest(*(each[:MAX_EXAMPLES] for each in classes.values())))
-    chosen = [item for item in in_turns if item is not None][:MAX_EXAMPLES]
-    return [_example(item, view) for item in chosen]
+    most = MAX_RECORDINGS if view.modality == "audio" else MAX_EXAMPLES
+    chosen = [item for item in in_turns if item is not None][:most]
+    return [[_shorten(cell) for cell in preview_row(view.columns, view.cells(item), THUMBNAIL_SIDE)] for item in chosen]
 
 
-def _example(item: items.Item, view: RowView) -> Example:
-    if view.is_picture:
-        return Example(view.label(item), image=_thumbnail(item, view))
-    columns = view.content_columns
-    if view.modality == "tabular":
-        cells = view.cells(item)
-        filled = [column for column in columns if cells.get(column.name) is not None]
-        text = "\n".join(f"{column.name}: {_format_cell(column, cells[column.name])}" for column in filled)
-    else:
-        text = "\n".join(written_texts(columns, view.cells(item)))
-    return Example(view.label(item), text=text if len(text) <= MAX_CHARACTERS else text[:MAX_CHARACTERS] + "…")
-
-
-def _format_cell(column: Column, cell: object) -> str:
-    if not isinstance(cell, float):
-        return str(cell)
-    return str(np.datetime64(int(cell), "s")) if column.date else f"{cell:g}"
-
-
-def _thumbnail(item: items.Item, view: RowView) -> bytes:
-    image = Image.fromarray(view.cells(item)[view.content_columns[0].name])
-    image.thumbnail((THUMBNAIL_SIDE, THUMBNAIL_SIDE))
-    file = io.BytesIO()
-    image.save(file, "JPEG", quality=90)
-    return file.getvalue()
+def _shorten(cell: Preview) -> Preview:
+    text = cell.get("text", "")
+    return cell if len(text) <= MAX_CHARACTERS else cell | {"text": text[:MAX_CHARACTERS] + "…"}

@@ -37,6 +37,7 @@ from hydra_node.errors import HydraError
 from hydra_node.gateway.data import permits
 from hydra_node.gateway.data.budget import DAY_SECONDS, BudgetCharge, Cost, RelayRefusedError, admit
 from hydra_node.gateway.data.examples import Example, examples_of
+from hydra_node.gateway.data.prompts import assign, prompts_of
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
@@ -45,6 +46,7 @@ from hydra_node.p2p.tasks import TaskOwner
 from hydra_node.protocol.campaigns.documents import FETCH_TIMEOUT, campaign_terms, download_policy, policy_source
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.prompts import Prompts
 from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
 from hydra_node.protocol.campaigns.schedule import expected_pay_at
 from hydra_node.protocol.campaigns.scores import Scores
@@ -177,6 +179,7 @@ class Relayer:
         self._policies = DocumentCache(host.ipfs)
         self._results = DocumentCache(host.ipfs)  # apart, so that strangers' unavailable policies delay no pay
         self._references = DocumentCache(host.ipfs)  # apart, because they are large
+        self._prompts = DocumentCache(host.ipfs)  # apart, because visitors wait for them
         self._admission = threading.RLock()
         self._progress = defaultdict[str, _Progress](_Progress)
         self._terms = partial(campaign_terms, client.history)
@@ -201,6 +204,19 @@ class Relayer:
     def examples(self, policy: CampaignPolicy) -> list[Example]:
         """Return the items that the page may show for a campaign, once they have been fetched."""
         return examples_of(self._references, self._host.store, policy)
+
+    def prompts(self, policy: CampaignPolicy) -> Prompts | None:
+        """Return a campaign's prompts, if it has any and they have been fetched."""
+        return prompts_of(self._prompts, self._host.store, policy)
+
+    def assign(
+        self, campaign: int, policy: CampaignPolicy, account: str, count: int, *, link_key: str, answered: Sequence[int]
+    ) -> list[int] | None:
+        """Return the indices of the prompts that an account should answer next, as `prompts.assign` does."""
+        sources = (self._prompts, self._host.store, self._history)
+        return assign(
+            *sources, campaign, policy, contributor=account, count=count, link_key=link_key, answered=answered
+        )
 
     def commit_end(self, campaign: int) -> int:
         """Return the chain time at which a campaign closes."""
@@ -448,7 +464,7 @@ class Relayer:
         bond = self._terms(each.campaign).bond if holds_bond else 0
         fee = event.fee if event else each.max_fee
         cost = Cost(fee + bond, each.gas, each.size) if recent else Cost(bond, 0, each.size)
-        return BudgetCharge(each.subnet, each.account, cost, recent)
+        return BudgetCharge(each.subnet, each.account, cost, recent, is_invited=each.invitation != ZERO_ADDRESS)
 
     # Transactions
 
@@ -471,6 +487,7 @@ class Relayer:
             await tasks.close()
             self._policies.close()
             self._references.close()
+            self._prompts.close()
             self._results.close()
 
     async def _run(self, tasks: TaskOwner) -> None:

@@ -1,45 +1,44 @@
 """HTTP endpoints for data contributions.
 
-An upload is a sequence of items: a little-endian uint32 label, then the feature bytes.
-The browser scales photos to raw pixels, so the gateway decodes no image. Unsigned uploads stay in bounded memory.
+The browser sends raw pixels and samples, so the gateway decodes no media. Unsigned uploads stay in bounded memory.
 """
 
 import asyncio
 import contextlib
-import math
-import struct
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator
 from typing import Annotated, Any, TypeVar
+from weakref import WeakValueDictionary
 
 import msgspec
 from aiohttp import web
 from cachetools import TTLCache
 
 from hydra_node.chain.addresses import parse_address
+from hydra_node.chain.bindings.events import Committed, Revoked
 from hydra_node.chain.contracts.lifecycle import job_state
-from hydra_node.datasets import items
-from hydra_node.datasets.readers import personal_data
 from hydra_node.errors import HydraError
+from hydra_node.gateway.data import uploads
 from hydra_node.gateway.data.budget import RelayRefusedError, fits_share
+from hydra_node.gateway.data.previews import preview_row
 from hydra_node.gateway.data.relayer import Relayer, UnsignedUpload
 from hydra_node.protocol.campaigns.coverage import campaign_coverage
 from hydra_node.protocol.campaigns.invitations import committed_items
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
-from hydra_node.protocol.campaigns.view import RowView
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.roles.contributor.admission import find_admission
 from hydra_node.web.server import IDLE_SECONDS, client_subnet
 
-MAX_UPLOAD_BYTES = 8 * 2**20
-MAX_BUFFERED_BYTES = 128 * 2**20
+MAX_BUFFERED_BYTES = 256 * 2**20
 """Limit on all uploads in progress, and separately on all that await a signature."""
 MAX_PER_SUBNET = 4
-"""Limit on a subnet's requests in progress, and separately on its uploads that await a signature."""
-MAX_TEXT_BYTES = 256 * 1024
-"""Limit on an upload's texts without padding. Searching crafted ones for personal data takes up to 10 s a megabyte."""
+"""How many requests of a subnet are served at once. The others wait, as when a whole class taps Submit."""
 MAX_WORKERS = 2
 UPLOAD_SECONDS = DRAFT_SECONDS = 300.0
-LABEL_BYTES = 4
+PROMPTS_AT_ONCE = 5
+PROMPT_SIDE = 640
+MAX_PASSED = 10_000
+"""The most prompts that a page names as answered or skipped."""
+MAX_PASSED_BYTES = 8 * MAX_PASSED
 MAX_SHOWN_CLASSES = 12
 """The page lists every wanted group, and this many of the thinnest classes."""
 T = TypeVar("T")
@@ -58,10 +57,21 @@ class AdmissionQuery(msgspec.Struct):
     account: str
     link_key: str = ""  # the address of an invitation link's key, which is public
 
+    def addresses(self) -> tuple[str, str]:
+        """Return both fields with checksums. Raises HydraError."""
+        return parse_address(self.account), self.link_key and parse_address(self.link_key)
+
 
 class SignatureQuery(msgspec.Struct):
     signature: Signature
     permit: Signature = "0x"
+
+
+class WithdrawalQuery(msgspec.Struct):
+    campaign: Annotated[int, msgspec.Meta(ge=1, lt=10**18)]
+    account: str
+    commitment: Annotated[str, msgspec.Meta(pattern=r"\A0x[0-9a-f]{64}\Z")]
+    signature: Signature
 
 
 class DataApi:
@@ -76,18 +86,22 @@ class DataApi:
         self._relayer = relayer
         self._public_rpc = public_rpc
         self._drafts = TTLCache[str, UnsignedUpload](MAX_BUFFERED_BYTES, DRAFT_SECONDS, getsizeof=_footprint)
-        self._requests: Counter[str] = Counter()
+        self._turns = WeakValueDictionary[str, asyncio.Semaphore]()  # of the subnets with requests in progress
         self._buffered: Counter[str] = Counter()
         self._workers = asyncio.Semaphore(MAX_WORKERS)
+        self._withdrawing = asyncio.Lock()  # apart from the workers, because a withdrawal waits for a block
 
     def routes(self) -> list[web.RouteDef]:
         return [
             web.get("/data/campaigns", self._campaigns),
-            web.get("/data/campaigns/{campaign:[0-9]{1,18}}/examples/{index:[0-9]{1,2}}.jpg", self._example),
+            web.get("/data/campaigns/{campaign:[0-9]{1,18}}/examples", self._examples),
+            web.post("/data/campaigns/{campaign:[0-9]{1,18}}/prompts", self._prompts),
             web.get("/data/campaigns/{campaign:[0-9]{1,18}}/admission", self._admission),
             web.post("/data/submissions", self._upload),
             web.post("/data/submissions/{id}", self._sign),
             web.get("/data/submissions/{id}", self._status),
+            web.get("/data/accounts/{account}", self._account),
+            web.post("/data/withdrawals", self._withdraw),
         ]
 
     async def _campaigns(self, _request: web.Request) -> web.StreamResponse:
@@ -104,11 +118,8 @@ class DataApi:
         return web.json_response({"chain": chain, "campaigns": campaigns})
 
     def _describe(self, number: int, policy: CampaignPolicy) -> dict[str, Any]:
-        view = policy.view
         history = self._relayer.client.history
         job = job_state(history, number)
-        kind = _shown_kind(policy)
-        examples = self._relayer.examples(policy) if kind else []
         return {
             "title": policy.title,
             "instructions": policy.instructions,
@@ -117,14 +128,13 @@ class DataApi:
             "consent": policy.consent,
             "sealed": policy.sealed,
             "number": number,
-            "kind": kind,
-            "shape": view.content_columns[0].shape,
-            "labels": view.class_names,
-            "examples": [{"label": each.label, "text": each.text} for each in examples],
+            "modality": policy.view.modality,
+            "columns": [uploads.describe_column(policy, column) for column in policy.columns],
+            "has_prompts": policy.prompts is not None,
+            "has_examples": bool(self._relayer.examples(policy)),
             "wanted_groups": len(policy.wants),
             "groups": [row._asdict() for row in campaign_coverage(policy)[: len(policy.wants) + MAX_SHOWN_CLASSES]],
-            "min_items": MIN_ITEMS,
-            "max_items": _max_items(policy),
+            "max_items": uploads.max_items(policy),
             "items_wanted": policy.wanted_items(job.reward - job.validator_fee),
             "items_submitted": committed_items(history, number),
             "pay_seconds": self._relayer.pay_seconds(number),
@@ -134,71 +144,102 @@ class DataApi:
 
     async def _admission(self, request: web.Request) -> web.StreamResponse:
         """Return the conditions on which an account may submit, or the reason why it may not."""
-        query = _parse(request, AdmissionQuery)
-        asking = (parse_address(query.account), query.link_key and parse_address(query.link_key))
+        account, link_key = _parse(request, AdmissionQuery).addresses()
         history, campaign = self._relayer.client.history, int(request.match_info["campaign"])
-        try:
-            async with self._workers:
-                admission = await asyncio.to_thread(find_admission, history, campaign, *asking)
-        except HydraError as error:
-            return web.json_response({"refusal": str(error)})
-        invitation = admission.invitation
-        return web.json_response(
-            {
-                "invited": invitation is not None,
-                "room": admission.room,
-                "min_items": admission.min_items,
-            }
-        )
 
-    async def _example(self, request: web.Request) -> web.StreamResponse:
-        policy = self._relayer.open_campaigns().get(int(request.match_info["campaign"]))
-        examples = self._relayer.examples(policy) if policy and policy.view.is_picture else []
-        index = int(request.match_info["index"])
-        if index >= len(examples):
-            raise web.HTTPNotFound(text="Image not found.")
-        return web.Response(body=examples[index].image, content_type="image/jpeg")
+        def describe() -> dict[str, Any]:
+            try:
+                found = find_admission(history, campaign, account, link_key)
+            except HydraError as error:
+                # Whoever has used its link up has finished, and needs no remedy.
+                commits = history.find(Committed, job_id=campaign, contributor=account)
+                has_finished = any(each.invitation == link_key for each in commits)
+                return {"invited": True, "room": 0} if has_finished else {"refusal": str(error)}
+            return {"invited": found.invitation is not None, "room": found.room, "min_items": found.min_items}
+
+        async with self._workers:
+            return web.json_response(await asyncio.to_thread(describe))
+
+    def _policy(self, campaign: int) -> CampaignPolicy:
+        policy = self._relayer.open_campaigns().get(campaign)
+        if policy is None:
+            raise RelayRefusedError(f"campaign {campaign} is not accepting data through this gateway")
+        return policy
+
+    async def _examples(self, request: web.Request) -> web.StreamResponse:
+        return web.json_response(self._relayer.examples(self._policy(int(request.match_info["campaign"]))))
+
+    async def _prompts(self, request: web.Request) -> web.StreamResponse:
+        """Return the prompts that are most needed, except those that the body lists; null while they are loading."""
+        account, link_key = _parse(request, AdmissionQuery).addresses()
+        campaign = int(request.match_info["campaign"])
+        policy = self._policy(campaign)
+
+        def choose(passed: list[int]) -> list[dict[str, Any]] | None:
+            prompts = self._relayer.prompts(policy)
+            if prompts is None:
+                return None
+            indices = self._relayer.assign(
+                campaign, policy, account, PROMPTS_AT_ONCE, link_key=link_key, answered=passed
+            )
+            if indices is None:
+                return None
+            return [
+                {"index": each, "cells": preview_row(prompts.columns, prompts.row(each), PROMPT_SIDE)}
+                for each in indices
+            ]
+
+        async with self._received(request, MAX_PASSED_BYTES) as body, self._workers:
+            try:
+                passed = msgspec.json.decode(body, type=list[Annotated[int, msgspec.Meta(ge=0)]])
+            except msgspec.DecodeError as error:
+                raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
+            return web.json_response(await asyncio.to_thread(choose, passed))
 
     async def _upload(self, request: web.Request) -> web.StreamResponse:
         """Receive items and return the values that the contributor must sign, or else the personal data in them."""
         query = _parse(request, UploadQuery)
-        account = parse_address(query.account)
         payout = query.payout and parse_address(query.payout)
-        policy = self._relayer.open_campaigns().get(query.campaign)
-        if policy is None or not item_kind(policy):
-            raise RelayRefusedError(f"campaign {query.campaign} is not accepting data through this gateway")
-        size = LABEL_BYTES + math.prod(policy.view.content_columns[0].shape)
-        body = bytearray()
-        with self._turn(request) as subnet:
-            try:
-                await self._receive(request, subnet, body, size * _max_items(policy))
-                async with self._workers:
-                    found = _split_items(policy.view, body, size)
-                    if item_kind(policy) == "text" and not query.keep_personal_data:
-                        flagged = await asyncio.to_thread(_find_personal_data, policy.view, found)
-                        if flagged:
-                            return web.json_response({"personal_data": flagged})
-                    redemption = bytes.fromhex(query.redemption[2:])
-                    sender = {"account": account, "payout": payout, "subnet": subnet}
-                    draft = await asyncio.to_thread(
-                        self._relayer.draft, query.campaign, found, redemption=redemption, **sender
-                    )
-            finally:
-                self._buffered -= Counter({subnet: len(body)})
+        sender = {"account": parse_address(query.account), "payout": payout, "subnet": client_subnet(request)}
+        policy = self._policy(query.campaign)
+        prompts = self._relayer.prompts(policy)
+        if policy.prompts is not None and prompts is None:  # they are loading, as after a restart
+            raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
+        async with self._turn(request), self._received(request, uploads.max_bytes(policy)) as body, self._workers:
+            rows = await asyncio.to_thread(uploads.parse, policy, body)
+            if not query.keep_personal_data:
+                flagged = await asyncio.to_thread(uploads.find_personal_data, policy, rows)
+                if flagged:
+                    return web.json_response({"personal_data": flagged})
+            found = await asyncio.to_thread(uploads.complete, policy, rows, prompts)
+            redemption = bytes.fromhex(query.redemption[2:])
+            draft = await asyncio.to_thread(self._relayer.draft, query.campaign, found, redemption=redemption, **sender)
         self._hold(draft)
         return web.json_response({"id": draft.submission.id, **draft.authorization["message"]})
 
     def _hold(self, draft: UnsignedUpload) -> None:
-        """Keep an upload until it is signed. It replaces its subnet's oldest, but never another subnet's."""
-        subnet = draft.submission.subnet
+        """Keep an upload until it is signed. It may displace its subnet's oldest, but never another subnet's."""
+        subnet, size = draft.submission.subnet, _footprint(draft)
+        held = list(self._drafts.values())
         used = Counter[str]()
-        own = [key for key, each in self._drafts.items() if each.submission.subnet == subnet]
-        for key in own[: 1 - MAX_PER_SUBNET]:
-            self._drafts.pop(key, None)
-        for each in self._drafts.values():
+        for each in held:
             used[each.submission.subnet] += _footprint(each)
-        _require_room(used, subnet, _footprint(draft))
+        for each in held:
+            if each.submission.subnet == subnet and not fits_share(used, subnet, size, MAX_BUFFERED_BYTES):
+                self._drafts.pop(each.submission.id, None)
+                used[subnet] -= _footprint(each)
+        _require_room(used, subnet, size)
         self._drafts[draft.submission.id] = draft
+
+    @contextlib.asynccontextmanager
+    async def _received(self, request: web.Request, limit: int) -> AsyncIterator[bytearray]:
+        """Yield a body of up to `limit` bytes, which counts toward its subnet's share of memory meanwhile."""
+        subnet, body = client_subnet(request), bytearray()
+        try:
+            await self._receive(request, subnet, body, limit)
+            yield body
+        finally:
+            self._buffered -= Counter({subnet: len(body)})
 
     async def _receive(self, request: web.Request, subnet: str, body: bytearray, limit: int) -> None:
         try:
@@ -215,13 +256,13 @@ class DataApi:
     async def _sign(self, request: web.Request) -> web.StreamResponse:
         """Accept a signed upload. After the response, the contributor is no longer needed."""
         query = _parse(request, SignatureQuery)
-        with self._turn(request):
+        # It takes no turn, or its draft could expire behind the uploads of a whole class.
+        async with self._workers:
             draft = self._drafts.pop(request.match_info["id"], None)
             if draft is None:
                 raise web.HTTPNotFound(text="The upload has expired. Submit it again.")
             signature, permit = bytes.fromhex(query.signature[2:]), bytes.fromhex(query.permit[2:])
-            async with self._workers:
-                await asyncio.to_thread(self._relayer.accept, draft, signature, permit)
+            await asyncio.to_thread(self._relayer.accept, draft, signature, permit)
         return web.json_response({})
 
     async def _status(self, request: web.Request) -> web.StreamResponse:
@@ -230,69 +271,41 @@ class DataApi:
             raise web.HTTPNotFound(text="The gateway has no record of this submission.")
         return web.json_response(self._relayer.status(submission))
 
-    @contextlib.contextmanager
-    def _turn(self, request: web.Request) -> Iterator[str]:
-        """Count a request toward its subnet's limit, and yield the subnet."""
-        subnet = client_subnet(request)
-        if self._requests[subnet] >= MAX_PER_SUBNET:
-            raise web.HTTPTooManyRequests(text="Too many uploads from your network. Try again in a moment.")
-        self._requests[subnet] += 1
-        try:
-            yield subnet
-        finally:
-            self._requests -= Counter([subnet])
+    async def _account(self, request: web.Request) -> web.StreamResponse:
+        """List an account's submissions through this gateway. All of this is public on the chain."""
+        account = parse_address(request.match_info["account"])
+        client = self._relayer.client
 
+        def describe() -> list[dict[str, Any]]:
+            return [
+                {
+                    "campaign": each.job_id,
+                    "commitment": f"0x{each.commitment.hex()}",
+                    "withdrawn": bool(client.history.find(Revoked, submission_id=each.submission_id)),
+                }
+                for each in client.history.find(Committed, contributor=account, payer=client.address)
+            ]
 
-def item_kind(policy: CampaignPolicy) -> str:
-    """Return "photo" or "text" if the page can collect a campaign's items, and otherwise ""."""
-    view = policy.view
-    if view.unchecked_columns or _max_items(policy) < MIN_ITEMS:
-        return ""
-    if view.is_picture:
-        return "photo"
-    return "text" if [column.kind for column in view.content_columns] == ["text"] else ""
+        async with self._workers:
+            return web.json_response(await asyncio.to_thread(describe))
 
+    async def _withdraw(self, request: web.Request) -> web.StreamResponse:
+        """Withdraw a submission, and answer once the chain has recorded that."""
+        query = _parse(request, WithdrawalQuery)
+        account = parse_address(query.account)
+        commitment, signature = bytes.fromhex(query.commitment[2:]), bytes.fromhex(query.signature[2:])
+        async with self._turn(request), self._withdrawing:
+            await asyncio.to_thread(self._relayer.revoke, query.campaign, account, commitment, signature)
+        return web.json_response({})
 
-def _shown_kind(policy: CampaignPolicy) -> str:
-    """Like `item_kind`, but "row" for a table, which the page describes although it cannot collect it."""
-    return "row" if policy.view.modality == "tabular" else item_kind(policy)
-
-
-def _max_items(policy: CampaignPolicy) -> int:
-    return min(policy.max_items, MAX_UPLOAD_BYTES // (LABEL_BYTES + math.prod(policy.view.content_columns[0].shape)))
+    def _turn(self, request: web.Request) -> asyncio.Semaphore:
+        """Return the queue of a request's subnet. The server bounds its length."""
+        return self._turns.setdefault(client_subnet(request), asyncio.Semaphore(MAX_PER_SUBNET))
 
 
 def _require_room(used: Counter[str], subnet: str, size: int) -> None:
     if not fits_share(used, subnet, size, MAX_BUFFERED_BYTES):
         raise web.HTTPServiceUnavailable(text="The gateway is busy. Try again in a moment.")
-
-
-def _split_items(view: RowView, body: bytearray, size: int) -> list[items.Item]:
-    if len(body) % size:
-        raise RelayRefusedError("the upload ends within an item")
-    (column,) = view.content_columns
-    names = dict(enumerate(view.class_names))
-    found = []
-    for start in range(0, len(body), size):
-        label = int.from_bytes(body[start : start + LABEL_BYTES], "little")
-        cell = bytes(body[start + LABEL_BYTES : start + size])
-        if column.kind == "image":
-            cell = struct.pack("<HH", *column.shape[:2]) + cell
-        cells = {column.name: cell.rstrip(b"\0") if column.kind == "text" else cell}
-        if view.class_column:
-            cells[view.class_column.name] = names.get(label, "").encode()
-        found.append(items.join(cells.get(each.name) for each in view.columns))
-    return found
-
-
-def _find_personal_data(view: RowView, texts: list[items.Item]) -> list[dict[str, Any]]:
-    """Return the index and the first finding, masked, of each text that has personal data."""
-    unpadded = [view.content(item) for item in texts]
-    if sum(map(len, unpadded)) > MAX_TEXT_BYTES:
-        raise RelayRefusedError("these texts are too long for one upload", remedy="submit fewer at a time")
-    decoded = (text.decode(errors="replace") for text in unpadded)
-    findings = (next(personal_data.search(text), None) for text in decoded)
-    return [{"index": index, "found": str(finding)} for index, finding in enumerate(findings) if finding]
 
 
 def _footprint(draft: UnsignedUpload) -> int:

@@ -1,6 +1,7 @@
 // Brings a visitor's wallet to the gateway's chain, because wallets sign typed data only for their current one.
 
 import { getChainId, switchChain } from "./vendor/viem.js";
+import { t } from "./words.js";
 
 const USER_REJECTED = 4001; // EIP-1193
 const ETHER = { name: "Ether", symbol: "ETH", decimals: 18 };
@@ -36,7 +37,7 @@ async function addChain(client, id, publicRpc) {
     await client.request({ method: "wallet_addEthereumChain", params: [chain] });
   } catch (cause) {
     if (cause.code === USER_REJECTED) throw cause;
-    const remedy = "Add it in the wallet's settings, or disconnect the wallet and enter a payout address.";
-    throw new Error(`Your wallet could not add the chain with ID ${id}. ${remedy}`, { cause });
+    const remedy = t("Add it in the wallet's settings, or disconnect the wallet and enter a payout address.");
+    throw new Error(`${t("Your wallet could not add the chain with ID {id}.", { id })} ${remedy}`, { cause });
   }
 }

@@ -1,19 +1,20 @@
 // What the data form and the list of submissions both show.
 
 import { at, h } from "./dom.js";
+import { language, t } from "./words.js";
 
 const MINUTE = 60;
 const HOUR = 3600;
 
 /** Format the local time that is `seconds` from now. */
 export function moment(seconds) {
-  return new Date(Date.now() + 1000 * seconds).toLocaleString([], { dateStyle: "medium", timeStyle: "short" });
+  return new Date(Date.now() + 1000 * seconds).toLocaleString(language, { dateStyle: "medium", timeStyle: "short" });
 }
 
 /** Format a waiting time, rounded up: "40 min" or "13 h". */
 export function wait(seconds) {
-  if (seconds > 3 * HOUR) return `${Math.ceil(seconds / HOUR)} h`;
-  return `${Math.max(1, Math.ceil(seconds / MINUTE))} min`;
+  if (seconds > 3 * HOUR) return t("{hours} h", { hours: Math.ceil(seconds / HOUR) });
+  return t("{minutes} min", { minutes: Math.max(1, Math.ceil(seconds / MINUTE)) });
 }
 
 /** Fill a progress bar, or hide it if there is no goal. */
@@ -23,16 +24,12 @@ export function showProgress(id, value, goal) {
   at(id).setAttribute("value", String(value));
 }
 
-export function preview(item, index) {
-  return item.thumbnail ? h("img", { src: item.thumbnail, alt: `Photo ${index + 1}` }) : h("div", {}, item.text);
-}
-
 /** Return a table of `groups`, with a last column whose cells `describe` makes. One group is not worth a table. */
 export function groupTable(caption, groups, heading, describe) {
   if (groups.length < 2) return "";
-  const head = ["Group", "Sponsor has", heading].map((name) => h("th", { scope: "col" }, name));
+  const head = [t("Group"), t("Sponsor has"), heading].map((name) => h("th", { scope: "col" }, name));
   const rows = groups.map((each) => {
-    const name = h("th", { scope: "row" }, each.group);
+    const name = h("th", { scope: "row" }, h("bdi", {}, each.group));
     return h("tr", {}, name, h("td", {}, String(each.reference)), h("td", {}, describe(each)));
   });
   return h("table", {}, h("caption", {}, caption), h("thead", {}, h("tr", {}, head)), h("tbody", {}, rows));

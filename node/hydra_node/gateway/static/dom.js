@@ -1,5 +1,7 @@
 // DOM helpers. Strings always become text nodes and are never parsed as HTML.
 
+import { t } from "./words.js";
+
 const MAX_TEXT = 500;
 const clip = (child) => (typeof child === "string" && child.length > MAX_TEXT ? `${child.slice(0, MAX_TEXT)}…` : child);
 
@@ -23,7 +25,8 @@ export function h(tag, attributes = {}, ...children) {
 export const reporting = (status, action) => async (event) => {
   event.preventDefault();
   try {
-    at(status).textContent = (await action(event)) ?? "";
+    const message = await action(event);
+    at(status).textContent = message ?? "";
   } catch (error) {
     at(status).textContent = error.shortMessage ?? error.message;
   }
@@ -37,7 +40,39 @@ export function showText(id, text) {
 /** Fill a description list with the names and values of `facts`, leaving out those without a value. */
 export function showFacts(id, facts) {
   const known = Object.entries(facts).filter(([, value]) => value);
-  at(id).replaceChildren(...known.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+  at(id).replaceChildren(...known.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, h("bdi", {}, value))]));
+}
+
+/** Return a button that passes the files that the visitor picks to `onFiles`, and reports below the data form. */
+export function filePicker(text, attributes, onFiles) {
+  const change = reporting("add-status", async ({ target }) => {
+    try {
+      return target.files.length > 0 ? await onFiles([...target.files]) : "";
+    } finally {
+      target.value = ""; // or picking the same file again would be no change
+    }
+  });
+  return h("label", { class: "button" }, text, h("input", { type: "file", ...attributes, change }));
+}
+
+/**
+ * Show a dialog with a button for each of the `choices`. Return the key of the chosen one, or "" for going back.
+ *
+ * @returns {Promise<string>}
+ */
+export function askVisitor(title, content, choices) {
+  const buttons = Object.entries({ "": t("Go back"), ...choices }).map(([key, text]) =>
+    h("button", { type: "button", class: key && "secondary", click: () => dialog.close(key) }, text),
+  );
+  const dialog = h("dialog", { "aria-label": title }, h("h2", {}, title), content, buttons);
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve(dialog.returnValue);
+    });
+  });
 }
 
 /** Let the visitor download a JSON text. */

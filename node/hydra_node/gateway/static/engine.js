@@ -3,6 +3,7 @@
 import { Files, gunzip } from "./exact/files.js";
 import { Machine } from "./exact/machine.js";
 import { blake3, bytesToHex } from "./vendor/blake3.js";
+import { t } from "./words.js";
 
 /**
  * Check this device's arithmetic, and then download a job's program or read it from the cache. Call it in a Web Worker.
@@ -55,7 +56,8 @@ async function runCheck(machine, check, files) {
   await machine.run(check.routine, Object.values(check.outputs));
   for (const [name, span] of Object.entries(check.outputs)) {
     if (bytesToHex(blake3(machine.bytes(span))) !== check.digests[name]) {
-      throw new Error(`This browser fails the arithmetic self-test (${check.name}: ${name}). Try another browser.`);
+      const test = `${check.name}: ${name}`;
+      throw new Error(t("This browser fails the arithmetic self-test ({test}). Try another browser.", { test }));
     }
   }
 }
@@ -63,7 +65,7 @@ async function runCheck(machine, check, files) {
 // Numbers are copied as bytes throughout, because JavaScript may change the bits of a NaN.
 async function computeGradient(machine, job, parameters, encoded) {
   const { bucket, tensors } = decodeMicroBatch(await gunzip(encoded));
-  const mismatch = () => new Error("The gateway sent work that does not match its model. Reload the page.");
+  const mismatch = () => new Error(t("The gateway sent work that does not match its model. Reload the page."));
   const write = (span, bytes) => {
     // Anything shorter would leave values of the previous micro-batch in place.
     if (bytes?.length !== span.size) throw mismatch();

@@ -1,29 +1,35 @@
 // The page's entry point and its wallet section.
 
 import { ComputeSection } from "./compute/section.js";
-import * as data from "./data.js";
+import * as data from "./data/section.js";
 import { at, field, h, reporting, saveFile } from "./dom.js";
 import { countRequests } from "./traffic.js";
 import * as wallet from "./wallet.js";
+import { t, translateDocument } from "./words.js";
 
 /** Return where the pay goes, in a few words and in full. */
 function describePayout() {
   if (wallet.connectedAddress()) {
-    return { short: "your wallet", full: "This is your connected wallet. The contracts pay it directly." };
+    return {
+      short: t("The pay goes to your wallet."),
+      full: t("This is your connected wallet. The contracts pay it directly."),
+    };
   }
   if (wallet.enteredAddress()) {
     return {
-      short: "your payout address",
-      full:
+      short: t("The pay goes to your payout address."),
+      full: t(
         "This is your payout address. Pay for computing arrives directly. " +
-        "Pay for data first reaches an account made in this browser, and the gateway forwards it.",
+          "Pay for data first reaches an account made in this browser, and the gateway forwards it.",
+      ),
     };
   }
   return {
-    short: "a key in this browser, which you should back up",
-    full:
+    short: t("The pay goes to a key in this browser. Back it up: you also need it to withdraw."),
+    full: t(
       "This address belongs to a key that is kept only in this browser. " +
-      "Back it up: clearing site data deletes it, and its tokens with it.",
+        "Back it up: clearing site data deletes it, and its tokens with it.",
+    ),
   };
 }
 
@@ -37,21 +43,23 @@ function showWallet() {
   at("payout-form").hidden = Boolean(connected);
   const button = (text, action) =>
     h("button", { type: "button", class: "secondary", click: reporting("wallet-status", action) }, text);
-  const buttons = wallet.wallets().map((each) => button(`Connect ${each.info.name}`, () => wallet.connect(each)));
-  at("wallets").replaceChildren(...(connected ? [button("Disconnect the wallet", wallet.disconnect)] : buttons));
+  const buttons = wallet
+    .wallets()
+    .map((each) => button(t("Connect {wallet}", { wallet: each.info.name }), () => wallet.connect(each)));
+  at("wallets").replaceChildren(...(connected ? [button(t("Disconnect the wallet"), wallet.disconnect)] : buttons));
 }
 
 at("payout-form").addEventListener(
   "submit",
   reporting("wallet-status", () => {
     wallet.setPayout(field("payout").value.trim());
-    return "Saved. It applies to what you contribute from now on.";
+    return t("Saved. It applies to what you contribute from now on.");
   }),
 );
 
 at("backup").addEventListener("click", () => {
   saveFile("hydra-key.json", wallet.backup());
-  at("wallet-status").textContent = "Keep the file private: it can spend the key's tokens.";
+  at("wallet-status").textContent = t("Keep the file private: it can spend the key's tokens.");
 });
 
 at("restore").addEventListener(
@@ -59,12 +67,13 @@ at("restore").addEventListener(
   reporting("wallet-status", async ({ target }) => {
     const text = await target.files[0].slice(0, 4096).text();
     target.value = "";
-    if (!confirm("Replace this browser's key? Its tokens are lost unless you have a backup of it.")) return "";
+    if (!confirm(t("Replace this browser's key? Its tokens are lost unless you have a backup of it."))) return "";
     wallet.restore(text);
-    return "The key is restored.";
+    return t("The key is restored.");
   }),
 );
 
+translateDocument();
 at("pay-goes").addEventListener("click", () => at("wallet").setAttribute("open", ""));
 at("unencrypted").hidden = isSecureContext;
 addEventListener("hydra-wallet", showWallet);

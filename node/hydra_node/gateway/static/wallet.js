@@ -2,6 +2,7 @@
 
 import { selectChain } from "./chain.js";
 import * as viem from "./vendor/viem.js";
+import { t } from "./words.js";
 
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
 const COMMIT_FIELDS =
@@ -36,7 +37,7 @@ export function payoutAddress() {
 /** Set the payout address, or clear it with "". */
 export function setPayout(address) {
   if (address && (!viem.isAddress(address) || BigInt(address) === 0n))
-    throw new Error("This is not a valid address. Check it for typing errors.");
+    throw new Error(t("This is not a valid address. Check it for typing errors."));
   localStorage.setItem(PAYOUT, address && viem.getAddress(address));
   changed();
 }
@@ -52,7 +53,7 @@ export function restore(text) {
     saved = JSON.parse(text);
     viem.privateKeyToAccount(saved.privateKey);
   } catch {
-    throw new Error("This file is not a backup of a key.");
+    throw new Error(t("This file is not a backup of a key."));
   }
   setPayout(saved.payout ?? "");
   localStorage.setItem(KEY, saved.privateKey);
@@ -63,7 +64,7 @@ export function restore(text) {
 export function wallets() {
   const announced = store.getProviders();
   if (announced.length > 0 || !("ethereum" in window && window.ethereum)) return announced;
-  return [{ info: { name: "your wallet", rdns: "window.ethereum" }, provider: window.ethereum }];
+  return [{ info: { name: t("your wallet"), rdns: "window.ethereum" }, provider: window.ethereum }];
 }
 
 /** Connect one of `wallets()`. */
@@ -103,14 +104,19 @@ export function reconnect() {
  * The contracts pay only the account that signs. For a payout address, that is a forwarding account derived from the
  * page's key, which permits the gateway to move its tokens. Neither the page's key nor a wallet ever signs a permit.
  */
-export function contributor({
-  chain_id: chainId,
-  public_rpc: publicRpc,
-  registry,
-  permit_domain: permitDomain,
-  gateway,
-}) {
-  const [connected, payout] = [wallet, wallet ? "" : enteredAddress()];
+export function contributor(chain) {
+  return createSigner(chain, wallet, wallet ? "" : enteredAddress());
+}
+
+/** Return the `contributor` that has signed an earlier submission, even if the pay now goes elsewhere. */
+export function signerOf(chain, { account, payout }) {
+  const signer = createSigner(chain, wallet?.address === account ? wallet : null, payout);
+  if (signer.address === account) return signer;
+  throw new Error(t("First connect the wallet or restore the key of {account}.", { account }));
+}
+
+function createSigner(chain, connected, payout) {
+  const { chain_id: chainId, public_rpc: publicRpc, registry, permit_domain: permitDomain, gateway } = chain;
   const local = viem.privateKeyToAccount(
     payout ? viem.keccak256(viem.concat([storedKey(), viem.getAddress(gateway), payout])) : storedKey(),
   );
@@ -122,6 +128,11 @@ export function contributor({
     message,
   });
   const domain = { name: "Hydra submissions", version: "1", verifyingContract: registry };
+  const sign = async (message) => {
+    if (!connected) return local.signTypedData(message);
+    await selectChain(connected.client, chainId, publicRpc);
+    return viem.signTypedData(connected.client, { account: address, ...message });
+  };
   return {
     address,
     payout,
@@ -133,10 +144,10 @@ export function contributor({
     },
     async signCommit(jobId, { commitment, itemCount, invitation, minGuaranteed, nonce, deadline }) {
       const lot = { commitment, itemCount, invitation, minGuaranteed };
-      const commit = typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline });
-      if (!connected) return local.signTypedData(commit);
-      await selectChain(connected.client, chainId, publicRpc);
-      return viem.signTypedData(connected.client, { account: address, ...commit });
+      return sign(typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline }));
+    },
+    async signRevocation(jobId, commitment) {
+      return sign(typed(domain, "Revoke", "uint256 jobId,bytes32 commitment", { jobId, commitment }));
     },
     async signPermit() {
       if (!payout) return "0x";

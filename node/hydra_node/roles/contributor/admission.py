@@ -50,10 +50,14 @@ class Admission:
             )
         if item_count <= self.room:
             return
-        shortage = f"has room for {self.room} more items, not for {item_count}"
         if self.invitation and self.invitation.room == self.room:
-            raise HydraError(f"your invitation {shortage}", remedy="submit fewer, or ask the sponsor for a larger one")
-        raise HydraError(f"the campaign {shortage}", remedy="submit fewer items")
+            raise HydraError(
+                f"your invitation has room for {self.room} more items, not for {item_count}",
+                remedy="submit fewer, or ask the sponsor for a larger one",
+            )
+        raise HydraError(
+            f"the campaign has room for {self.room} more items, not for {item_count}", remedy="submit fewer items"
+        )
 
     def lot(self, commitment: bytes, item_count: int) -> Lot:
         """Return the argument of the registry's `commit`. Raises HydraError."""

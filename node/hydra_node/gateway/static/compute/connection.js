@@ -3,6 +3,7 @@
 import * as traffic from "../traffic.js";
 import { bytesToHex } from "../vendor/blake3.js";
 import { hexToBytes, sha256 } from "../vendor/viem.js";
+import { t, translateMessage } from "../words.js";
 import { readAssignment, resultBody, setSignature } from "./messages.js";
 import { retryable, Watchdog } from "./recovery.js";
 
@@ -53,12 +54,17 @@ export class Connection {
     });
     // A page sees nothing of a message until all of it has arrived, and heartbeats queue behind it.
     const transferSeconds = (Float32Array.BYTES_PER_ELEMENT * summary.parameters) / MIN_LINK_SPEED;
-    const watchdog = new Watchdog(SILENT_SECONDS + transferSeconds, () => end(retryable("The gateway fell silent.")));
+    const watchdog = new Watchdog(SILENT_SECONDS + transferSeconds, () =>
+      end(retryable(t("The gateway fell silent."))),
+    );
     socket.onmessage = ({ data }) => {
       watchdog.restart();
       this.#receive(data).catch(end);
     };
-    socket.onclose = ({ code, reason }) => end(code === REJECTED ? new Error(reason) : retryable(reason));
+    socket.onclose = ({ code, reason }) => {
+      const message = translateMessage(reason);
+      end(code === REJECTED ? new Error(message) : retryable(message));
+    };
     signal.addEventListener("abort", end);
     watchdog.restart();
     try {

@@ -1,6 +1,7 @@
 // The page's handle on worker.js. The engine blocks its thread, so the socket stays in the page's.
 
 import * as traffic from "../traffic.js";
+import { t } from "../words.js";
 import { retryable, Watchdog } from "./recovery.js";
 
 const STALLED_SECONDS = 120; // enough for one part of a download on the slowest link that a gateway serves
@@ -24,7 +25,7 @@ export class EngineThread {
    * @param {AbortSignal} signal Has no effect once the model is loaded.
    */
   async load(summary, onProgress, signal) {
-    const watchdog = new Watchdog(STALLED_SECONDS, () => this.close(retryable("The download stalled.")));
+    const watchdog = new Watchdog(STALLED_SECONDS, () => this.close(retryable(t("The download stalled."))));
     const abort = () => this.close();
     let counted = 0;
     this.#start(({ loaded, fetched }) => {
@@ -53,7 +54,7 @@ export class EngineThread {
   }
 
   /** End the thread, and reject what it has not answered. */
-  close(failure = new Error("The computation was stopped.")) {
+  close(failure = new Error(t("The computation was stopped."))) {
     this.#failure = failure;
     this.#worker.onmessage = null; // answers may already be on their way
     this.#worker.terminate();
@@ -63,7 +64,7 @@ export class EngineThread {
   #start(onProgress) {
     this.#worker = new Worker(new URL("./worker.js", import.meta.url), { type: "module" });
     // The worker reports its own errors, so this one typically means that its script did not arrive.
-    this.#worker.onerror = () => this.close(retryable("The computation could not start."));
+    this.#worker.onerror = () => this.close(retryable(t("The computation could not start.")));
     this.#worker.onmessage = ({ data: { progress, failure, answer } }) => {
       if (progress) onProgress(progress);
       else if (failure) this.close(Object.assign(new Error(), failure));

@@ -2,6 +2,7 @@
 // a messenger's link preview may run this page too.
 
 import { postJson } from "../request.js";
+import { t } from "../words.js";
 
 const SECRET = "hydra-invitation";
 const TOO_MANY_REQUESTS = 429;
@@ -28,6 +29,6 @@ export async function redeemInvitation(signer) {
     const isRefused = cause.status < 500 && cause.status !== TOO_MANY_REQUESTS;
     if (!isRefused) throw cause;
     localStorage.removeItem(SECRET);
-    throw new Error(`${cause.message} You can start without an invitation.`, { cause });
+    throw new Error(`${cause.message} ${t("You can start without an invitation.")}`, { cause });
   }
 }

@@ -1,5 +1,6 @@
 // This device's work on one job: load the model, connect, and try again after every interruption.
 
+import { t } from "../words.js";
 import { Connection } from "./connection.js";
 import { EngineThread } from "./engine_thread.js";
 import { backOff } from "./recovery.js";
@@ -8,11 +9,11 @@ import { backOff } from "./recovery.js";
 
 /** What a job is doing, in the words that the visitor reads. */
 export const Stage = Object.freeze({
-  LOADING: "Loading the model …",
-  CONNECTING: "Connecting …",
-  WAITING: "Waiting for samples …",
-  COMPUTING: "Computing. Keep this page open.",
-  RETRYING: "Reconnecting …",
+  LOADING: t("Loading the model …"),
+  CONNECTING: t("Connecting …"),
+  WAITING: t("Waiting for samples …"),
+  COMPUTING: t("Computing. Keep this page open."),
+  RETRYING: t("Reconnecting …"),
 });
 
 export class Job {

@@ -2,6 +2,7 @@
 
 import { tokens } from "../amounts.js";
 import { showFacts } from "../dom.js";
+import { t } from "../words.js";
 import { sampleCount, size } from "./format.js";
 
 const MEMORY_SHARE = 0.4; // of the device's memory that a tab can expect
@@ -15,14 +16,17 @@ export function showOffer(offer) {
 
 /** Return why this device cannot take an offer, or "" if it can. */
 export function obstacle(offer) {
-  if (!offer) return "No job is ready for browsers. Once started, this page takes the next one by itself.";
+  if (!offer) return t("No job is ready for browsers. Once started, this page takes the next one by itself.");
   const isModern = globalThis.WebAssembly && globalThis.Worker && globalThis.DecompressionStream;
-  if (!isModern) return "This browser is too old to compute.";
+  if (!isModern) return t("This browser is too old to compute.");
   const needed = offer.summary.memory_bytes;
   const available = availableMemory();
   if (needed <= available) return "";
-  const amounts = `it needs about ${size(needed)} of memory, and ${size(available)} are available`;
-  return `This job is too large for this device: ${amounts}.`;
+  const amounts = { needed: size(needed), available: size(available) };
+  return t(
+    "This job is too large for this device: it needs about {needed} of memory, and {available} are available.",
+    amounts,
+  );
 }
 
 function availableMemory() {
@@ -32,11 +36,12 @@ function availableMemory() {
 
 function describe({ title, model, summary, wei_per_thousand: wei, currency, commission }) {
   const exchanged = size(BYTES_PER_PARAMETER * summary.parameters);
-  const eachBatch = `up to ${exchanged} plus the data for every ${sampleCount(summary.micro_batch)}`;
+  const traffic = { download: size(summary.download_bytes), exchanged, samples: sampleCount(summary.micro_batch) };
+  const pay = { amount: tokens(wei, currency), samples: sampleCount(1000), percent: commission / 100 };
   return {
-    Job: title,
-    Model: model,
-    Traffic: `${size(summary.download_bytes)} once, then ${eachBatch}`,
-    Pay: `${tokens(wei, currency)} for ${sampleCount(1000)}, after a commission of ${commission / 100}%`,
+    [t("Job")]: title,
+    [t("Model")]: model,
+    [t("Traffic")]: t("{download} once, then up to {exchanged} plus the data for every {samples}", traffic),
+    [t("Pay")]: t("{amount} for {samples}, after a commission of {percent}%", pay),
   };
 }

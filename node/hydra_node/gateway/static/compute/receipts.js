@@ -2,6 +2,7 @@
 
 import { saveFile } from "../dom.js";
 import { verifyMessage } from "../vendor/viem.js";
+import { t } from "../words.js";
 
 const RECEIPTS = "hydra-receipts";
 const FORMAT = /^hydra-receipt:(?<network>\d+:\w+):(?<owner>\w+):(?<wei>\d+)$/;
@@ -16,7 +17,7 @@ export async function keepReceipt({ gateway, receipt }, signer) {
   const key = `${gateway}:${network}:${owner}`;
   if (stored()[key]?.text === text) return;
   const isValid = owner === signer && (await verifyMessage({ address: gateway, message: text, signature }));
-  if (!isValid) throw new Error("The gateway sent an invalid receipt.");
+  if (!isValid) throw new Error(t("The gateway sent an invalid receipt."));
 
   const all = stored();
   if (all[key] && BigInt(all[key].wei) >= BigInt(wei)) return;

@@ -1,9 +1,10 @@
 // Keeps the screen on, because a phone freezes its pages when the screen locks.
 
 import { showText } from "../dom.js";
+import { t } from "../words.js";
 
 const NOTE = "compute-awake";
-const REMEDY = "Turn off the automatic screen lock in the device's settings, or computing will pause.";
+const REMEDY = t("Turn off the automatic screen lock in the device's settings, or computing will pause.");
 
 export class ScreenLock {
   /** @type {WakeLockSentinel | undefined} */
@@ -25,8 +26,10 @@ export class ScreenLock {
 
   async #request() {
     if (!navigator.wakeLock) {
-      const where = isSecureContext ? "in this browser" : "without HTTPS";
-      showText(NOTE, `This page cannot keep the screen on ${where}. ${REMEDY}`);
+      const problem = isSecureContext
+        ? t("This page cannot keep the screen on in this browser.")
+        : t("This page cannot keep the screen on without HTTPS.");
+      showText(NOTE, `${problem} ${REMEDY}`);
       return;
     }
     this.#requesting = true;
@@ -34,7 +37,7 @@ export class ScreenLock {
       this.#lock = await navigator.wakeLock.request("screen");
       showText(NOTE, "");
     } catch (error) {
-      showText(NOTE, `This page cannot keep the screen on (${error.message}). ${REMEDY}`);
+      showText(NOTE, `${t("This page cannot keep the screen on ({reason}).", { reason: error.message })} ${REMEDY}`);
     } finally {
       this.#requesting = false;
     }

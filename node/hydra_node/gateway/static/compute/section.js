@@ -5,6 +5,7 @@ import { at, field, reporting, showText } from "../dom.js";
 import { getJson } from "../request.js";
 import * as traffic from "../traffic.js";
 import { pageAccount, payoutAddress } from "../wallet.js";
+import { t, translateMessage } from "../words.js";
 import { fetchAccount, showAccount, withdraw } from "./account.js";
 import { sampleCount, size } from "./format.js";
 import { hasInvitation, redeemInvitation, rememberInvitation } from "./invitation.js";
@@ -121,8 +122,8 @@ export class ComputeSection {
   async #leave() {
     this.#stop(); // further work would cancel the withdrawal
     await this.#setAccount(await withdraw(this.#signer, this.#payout));
-    if (this.#payout === this.#address) return "Your pay goes to the key in this browser. Back it up below.";
-    return `Your pay goes to ${payoutAddress()}.`;
+    if (this.#payout === this.#address) return t("Your pay goes to the key in this browser. Back it up below.");
+    return t("Your pay goes to {address}.", { address: payoutAddress() });
   }
 
   #update() {
@@ -146,20 +147,21 @@ export class ComputeSection {
     return new Job(terms, {
       onChange: () => this.#update(),
       onSamples: (count) => sessionStorage.setItem(SAMPLES, String(computedSamples() + count)),
-      onFailure: (error) => this.#stop(`Stopped. ${error.message}`),
+      onFailure: (error) => this.#stop(`${t("Stopped.")} ${error.message}`),
     });
   }
 
   #pauseReason() {
-    if (document.hidden) return "Paused while this tab is hidden.";
-    if (this.#battery && !this.#battery.charging) return "Paused on battery. Plug in the charger to go on.";
+    if (document.hidden) return t("Paused while this tab is hidden.");
+    if (this.#battery && !this.#battery.charging) return t("Paused on battery. Plug in the charger to go on.");
     if (!traffic.isAtLimit()) return "";
     const seconds = (traffic.usage().until - Date.now()) / 1000;
-    return `Paused at your data limit until ${moment(seconds)}. Raise the limit to go on.`;
+    return t("Paused at your data limit until {time}. Raise the limit to go on.", { time: moment(seconds) });
   }
 
   #obstacle() {
-    if (this.#account?.trains === false) return "This gateway does not train. Its operator must start it with --stake.";
+    if (this.#account?.trains === false)
+      return t("This gateway does not train. Its operator must start it with --stake.");
     return obstacle(this.#offer);
   }
 
@@ -169,7 +171,7 @@ export class ComputeSection {
     if (hindrance) return hindrance;
     const { stage, reason } = this.#job;
     const isConnected = stage === Stage.WAITING || stage === Stage.COMPUTING;
-    if (isConnected && this.#account?.waiting) return `${Stage.WAITING} ${this.#account.waiting}`;
+    if (isConnected && this.#account?.waiting) return `${Stage.WAITING} ${translateMessage(this.#account.waiting)}`;
     return `${stage} ${reason}`.trim();
   }
 
@@ -182,11 +184,14 @@ export class ComputeSection {
     at("compute-night").hidden = !isStarted();
     at("compute-progress").hidden = this.#job?.stage !== Stage.LOADING;
     at("compute-progress").setAttribute("value", String(this.#job?.progress ?? 0));
-    showText("compute-button", isStarted() ? "Stop computing" : "Start computing");
+    showText("compute-button", isStarted() ? t("Stop computing") : t("Start computing"));
     showText("compute-status", this.#status());
-    showText("compute-usage", `${size(traffic.usage().bytes)} used.`);
+    showText("compute-usage", t("{size} used.", { size: size(traffic.usage().bytes) }));
     const samples = computedSamples();
-    showText("compute-totals", samples > 0 ? `${sampleCount(samples)} computed in this tab.` : "");
+    showText(
+      "compute-totals",
+      samples > 0 ? t("{samples} computed in this tab.", { samples: sampleCount(samples) }) : "",
+    );
   }
 }
 

@@ -3,6 +3,7 @@
 import { bytesToHex } from "../vendor/blake3.js";
 import { createStore, delMany, get, keys, set } from "../vendor/idb-keyval.js";
 import { sha256 } from "../vendor/viem.js";
+import { t } from "../words.js";
 
 const TIMEOUT_MS = 300_000; // for a part of at most 4 MiB, because a lost connection may never report an error
 
@@ -56,7 +57,7 @@ export class Files {
     this.#fetchedBytes += bytes.length;
     if (!(await isIntact(part, bytes))) {
       this.#onProgress(this.#loadedBytes, this.#fetchedBytes); // it still counts towards a data limit
-      throw new DownloadError("A model file arrived damaged. Try again.");
+      throw new DownloadError(t("A model file arrived damaged. Try again."));
     }
     await cached(() => set(part.name, bytes, this.#store));
     return bytes;
@@ -75,7 +76,8 @@ export async function download(url, cache) {
     if (!response.ok) throw new Error(`HTTP ${response.status}`);
     return new Uint8Array(await response.arrayBuffer());
   } catch (cause) {
-    throw new DownloadError(`The gateway did not send a model file (${cause.message}). Try again.`, { cause });
+    const reason = cause.message;
+    throw new DownloadError(t("The gateway did not send a model file ({reason}). Try again.", { reason }), { cause });
   }
 }
 

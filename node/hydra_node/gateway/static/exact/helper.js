@@ -1,5 +1,6 @@
 // The Web Worker of each further thread. It is sent its setup and then routines, and answers every message when done.
 
+import { t } from "../words.js";
 import { instantiate } from "./thread.js";
 
 function answerWith(handle) {
@@ -14,4 +15,4 @@ function answerWith(handle) {
 }
 
 answerWith(async (setup) => answerWith(await instantiate(setup)));
-self.onmessageerror = () => postMessage({ failure: "it cannot share the memory" });
+self.onmessageerror = () => postMessage({ failure: t("it cannot share the memory") });

@@ -1,5 +1,6 @@
 // The memory and the threads of the fused machine. gateway/image.py decides what lies where.
 
+import { t } from "../words.js";
 import { DownloadError, download } from "./files.js";
 import { instantiate } from "./thread.js";
 
@@ -87,7 +88,7 @@ async function compile(name) {
   try {
     return await WebAssembly.compile(bytes);
   } catch (cause) {
-    throw new Error("This browser cannot run WebAssembly with SIMD. Update it, or try another.", { cause });
+    throw new Error(t("This browser cannot run WebAssembly with SIMD. Update it, or try another."), { cause });
   }
 }
 
@@ -97,18 +98,21 @@ function allocate(size, shared) {
     return new WebAssembly.Memory({ initial: pages, maximum: pages, shared });
   } catch (cause) {
     const megabytes = Math.ceil(size / 1e6);
-    throw new Error(`This browser cannot spare ${megabytes} MB of memory. Close other tabs and apps.`, { cause });
+    throw new Error(
+      t("This browser cannot spare {megabytes} MB of memory. Close other tabs and apps.", { megabytes }),
+      { cause },
+    );
   }
 }
 
 function ask(helper, message) {
   return new Promise((resolve, reject) => {
     helper.onmessage = ({ data }) => {
-      if (data.failure) reject(new Error(`A computing thread has failed (${data.failure}).`));
+      if (data.failure) reject(new Error(t("A computing thread has failed ({reason}).", { reason: data.failure })));
       else resolve(null);
     };
     // Once its script has arrived, a helper reports its own errors.
-    helper.onerror = () => reject(new DownloadError("The gateway did not send a script. Try again."));
+    helper.onerror = () => reject(new DownloadError(t("The gateway did not send a script. Try again.")));
     helper.postMessage(message);
   });
 }

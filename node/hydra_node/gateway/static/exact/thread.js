@@ -1,5 +1,7 @@
 // One thread's instance of the fused machine, which scripts/webassembly.py compiles from the trainers' source.
 
+import { t } from "../words.js";
+
 const PAUSE_MS = 0.02;
 
 /**
@@ -14,7 +16,7 @@ const PAUSE_MS = 0.02;
 export async function instantiate({ module, memory, workspace, failed }) {
   // The machine calls this while it waits for another thread's work, which would never end if that thread had failed.
   const pause = () => {
-    if (Atomics.wait(failed, 0, 0, PAUSE_MS) === "not-equal") throw new Error("A computing thread has failed.");
+    if (Atomics.wait(failed, 0, 0, PAUSE_MS) === "not-equal") throw new Error(t("A computing thread has failed."));
   };
   /** @type {{exports: any}} */
   const { exports } = await WebAssembly.instantiate(module, { env: { memory, sched_yield: pause } });

@@ -2,10 +2,11 @@
 // The secret is a private key that never leaves the browser. Only a submission uses the invitation up, so a
 // messenger's link preview cannot.
 
-import { at, showText } from "./dom.js";
-import { getJson } from "./request.js";
-import { privateKeyToAccount } from "./vendor/viem.js";
-import { contributor } from "./wallet.js";
+import { at, showText } from "../dom.js";
+import { getJson } from "../request.js";
+import { privateKeyToAccount } from "../vendor/viem.js";
+import { contributor } from "../wallet.js";
+import { t, translateMessage } from "../words.js";
 
 const LINK = /^#invite=([1-9]\d{0,14})-([0-9a-f]{64})$/;
 const storageKey = (campaign) => `hydra-invite-${campaign}`;
@@ -18,7 +19,7 @@ export function rememberLink() {
   try {
     privateKeyToAccount(`0x${secret}`);
   } catch {
-    at("data-status").textContent = "This invitation link is incomplete. Ask for it again.";
+    at("data-status").textContent = t("This invitation link is incomplete. Ask for it again.");
     return undefined;
   }
   localStorage.setItem(storageKey(campaign), `0x${secret}`);
@@ -35,10 +36,14 @@ export function forgetLink(campaign) {
   localStorage.removeItem(storageKey(campaign));
 }
 
+/** Return the query string that tells the gateway who is asking about a campaign. */
+export function visitorQuery(chain, campaign) {
+  return new URLSearchParams({ account: contributor(chain).address, link_key: linkKey(campaign)?.address ?? "" });
+}
+
 /** Ask on which conditions the visitor may submit. The answer has a `refusal` if it may not. */
 export function fetchAdmission(chain, campaign) {
-  const query = { account: contributor(chain).address, link_key: linkKey(campaign)?.address ?? "" };
-  return getJson(`/data/campaigns/${campaign}/admission?${new URLSearchParams(query)}`);
+  return getJson(`/data/campaigns/${campaign}/admission?${visitorQuery(chain, campaign)}`);
 }
 
 export function showAdmission(campaign, admission) {
@@ -49,14 +54,16 @@ export function showAdmission(campaign, admission) {
 }
 
 /** Throw if the `lot` that is to be signed has worse conditions than the visitor was `shown`. */
-export function requireAsShown(shown, lot) {
-  const isStranger = BigInt(lot.invitation) === 0n;
-  if ((isStranger && shown.invited) || lot.minGuaranteed !== lot.itemCount) {
-    throw new Error("The sponsor has just changed its invitations. Read the terms above, and submit again.");
+export function requireAsShown(shown, lot, itemCount) {
+  const hasLostInvitation = shown.invited && BigInt(lot.invitation) === 0n;
+  if (hasLostInvitation || lot.minGuaranteed !== itemCount) {
+    throw new Error(t("The terms have just changed. Read them above, and submit again."));
   }
 }
 
 function describe({ refusal, invited, room }) {
-  if (refusal) return `You cannot submit: ${refusal}.`;
-  return invited ? `You are invited for up to ${room} items.` : "Only invited contributors earn bonuses.";
+  if (room === 0) return t("You have given all that this campaign takes from you. Thank you.");
+  if (refusal) return t("You cannot submit: {reason}.", { reason: translateMessage(refusal) });
+  if (invited) return t("You are invited. This pay is guaranteed for up to {room} items.", { room });
+  return t("If you submit now, this pay is guaranteed for up to {room} items.", { room });
 }

@@ -1,0 +1,87 @@
+// Clips as a campaign holds them: mono, 16 kHz, in an Int16Array. The browser decodes them, so that no server has to.
+
+import { h, reporting } from "../dom.js";
+import { t } from "../words.js";
+
+export const SAMPLE_RATE = 16_000;
+const FULL_SCALE = 32_768;
+const MAX_FILE_BYTES = 16 * 2 ** 20; // a long file would exhaust a phone's memory before its length is known
+const FRAME = SAMPLE_RATE / 50;
+const SILENT_LEVEL = 0.001; // -60 dB of full scale: a muted microphone, and well below a soft voice
+const PAUSE_RATIO = 0.01; // -40 dB of the loudest frame
+const MARGIN = SAMPLE_RATE / 4; // keeps a soft first or last consonant
+
+/** Return the clip in a recording or an audio file, without the silence around it. Throws if there is none. */
+export async function decodeClip(file, maxSamples) {
+  if (file.size > MAX_FILE_BYTES) throw tooLong(maxSamples);
+  const context = new OfflineAudioContext(1, 1, SAMPLE_RATE); // decoding resamples to the context's rate
+  const decoded = await context.decodeAudioData(await file.arrayBuffer()).catch((cause) => {
+    throw new Error(t("This browser cannot read the recording. Record it again."), { cause });
+  });
+  const waveform = trim(mixDown(decoded));
+  if (waveform.length > maxSamples) throw tooLong(maxSamples); // cut off, it would no longer match its text
+  const quantize = (value) => Math.max(-FULL_SCALE, Math.min(FULL_SCALE - 1, Math.round(FULL_SCALE * value)));
+  return Int16Array.from(waveform, quantize);
+}
+
+export function tooLong(maxSamples) {
+  const seconds = Math.floor(maxSamples / SAMPLE_RATE);
+  return new Error(t("A recording can last up to {seconds} seconds. Record it again.", { seconds }));
+}
+
+/** @param {AudioBuffer} decoded */
+function mixDown(decoded) {
+  const mono = new Float32Array(decoded.length);
+  for (let channel = 0; channel < decoded.numberOfChannels; channel++) {
+    const samples = decoded.getChannelData(channel);
+    for (let index = 0; index < mono.length; index++) mono[index] += samples[index] / decoded.numberOfChannels;
+  }
+  return mono;
+}
+
+/** @param {Float32Array} waveform */
+function trim(waveform) {
+  const levels = [];
+  for (let start = 0; start < waveform.length; start += FRAME) {
+    levels.push(Math.hypot(...waveform.subarray(start, start + FRAME)) / Math.sqrt(FRAME));
+  }
+  const loudest = levels.reduce((a, b) => Math.max(a, b), 0);
+  if (loudest < SILENT_LEVEL) throw new Error(t("Nothing can be heard. Check the microphone, and record again."));
+  const isSound = levels.map((level) => level >= PAUSE_RATIO * loudest);
+  const start = FRAME * isSound.indexOf(true) - MARGIN;
+  const end = FRAME * (isSound.lastIndexOf(true) + 1) + MARGIN;
+  return waveform.subarray(Math.max(0, start), end);
+}
+
+// One element for all clips, so that two never play at once. Unlike Web Audio, it ignores an iPhone's mute switch.
+const player = document.querySelector("audio");
+
+/** Return a button that plays exactly the samples of `clip`. */
+export function playButton(clip) {
+  const play = reporting("add-status", async () => {
+    URL.revokeObjectURL(player.src);
+    player.src = URL.createObjectURL(toWav(clip));
+    await player.play().catch((cause) => {
+      const isInterrupted = cause.name === "AbortError"; // by the next tap
+      if (!isInterrupted) throw new Error(t("This browser cannot play the recording."), { cause });
+    });
+  });
+  const seconds = (clip.length / SAMPLE_RATE).toFixed(1);
+  return h("button", { type: "button", class: "secondary play", click: play }, t("Play ({seconds} s)", { seconds }));
+}
+
+export function stopPlaying() {
+  player.pause();
+}
+
+function toWav(clip) {
+  const [pcm, channels, sampleBytes] = [1, 1, clip.BYTES_PER_ELEMENT];
+  const format = new Blob([
+    Uint16Array.of(pcm, channels),
+    Uint32Array.of(SAMPLE_RATE, sampleBytes * SAMPLE_RATE),
+    Uint16Array.of(sampleBytes, 8 * sampleBytes),
+  ]);
+  const chunk = (name, body) => new Blob([name, Uint32Array.of(body.size), body]);
+  const body = new Blob(["WAVE", chunk("fmt ", format), chunk("data", new Blob([clip]))]);
+  return new Blob([chunk("RIFF", body)], { type: "audio/wav" });
+}

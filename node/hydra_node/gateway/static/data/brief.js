@@ -1,0 +1,75 @@
+// What a visitor reads before it gives anything: what the campaign wants, what it pays, and what becomes of the data.
+
+import { tokens } from "../amounts.js";
+import { groupTable, showProgress, wait } from "../display.js";
+import { at, field, h, showFacts, showText } from "../dom.js";
+import { getJson } from "../request.js";
+import { language, t } from "../words.js";
+import { canCollect } from "./fields.js";
+import { columnsAsked, listEntry, parsePreviews } from "./items.js";
+
+const THIN_CLASSES_SHOWN = 3;
+
+/** Show what stays the same while a campaign is open. */
+export function showBrief(campaign) {
+  const { number, license } = campaign;
+  at("data-title").replaceChildren(task(campaign), h("span", {}, h("bdi", {}, campaign.title)));
+  at("instructions").textContent = campaign.instructions;
+  at("examples").replaceChildren();
+  const languageNames = new Intl.DisplayNames(language, { type: "language" });
+  showFacts("needed", {
+    [t("Most wanted")]: mostWanted(campaign).join(", "),
+    [t("Languages")]: campaign.languages.map((code) => languageNames.of(code)).join(", "),
+  });
+  at("by-command").hidden = canCollect(campaign);
+  at("command").textContent = `hydra-node data submit --campaign ${number} --file FILE`;
+
+  at("voice-warning").hidden = !asksFor(campaign, "audio");
+  at("seen-by").textContent = campaign.sealed
+    ? t("This gateway, the validators and the sponsor get what you submit.")
+    : t("What you submit is published.");
+  at("license").textContent = t("You give it under the license {license}.", { license });
+  at("consent-text").textContent = campaign.consent;
+  field("consent").checked = false;
+
+  const bonus = ({ extra_percent: extra }) => (extra ? `+${extra}%` : "–");
+  at("groups").replaceChildren(groupTable(t("Groups"), campaign.groups, t("Bonus if invited"), bonus));
+}
+
+function asksFor(campaign, kind) {
+  return columnsAsked(campaign, "each").some((column) => column.kind === kind);
+}
+
+function task(campaign) {
+  if (asksFor(campaign, "audio")) return t("Record your voice");
+  if (asksFor(campaign, "image")) return t("Take photos");
+  if (columnsAsked(campaign, "each").every((column) => column.role === "label")) return t("Choose labels");
+  if (campaign.has_prompts) return t("Write answers");
+  return campaign.modality === "text" ? t("Write texts") : t("Give table rows");
+}
+
+/** Show what changes: the progress and the time left. */
+export function showNews(campaign, currency) {
+  const { price_wei: price, items_submitted: count, items_wanted: total } = campaign;
+  const pay = t("{amount} for each item that is accepted in full.", { amount: tokens(price, currency) });
+  const times = { closing: wait(campaign.seconds), paying: wait(campaign.pay_seconds) };
+  const schedule = t("Closes in {closing}, pays in about {paying}.", times);
+  at("offer").replaceChildren(h("strong", { class: "good" }, pay), " ", schedule);
+  showProgress("campaign-progress", count, total);
+  showText("campaign-count", t("The campaign has {count} of {total} items.", { count, total }));
+}
+
+/** Return the groups that the sponsor has named or, without any, the classes of which it has far fewer than of others. */
+function mostWanted({ groups, wanted_groups: named }) {
+  if (named) return groups.slice(0, named).map((each) => each.group);
+  const largest = Math.max(...groups.map((each) => each.reference));
+  const thin = groups.filter((each) => 2 * each.reference < largest);
+  return thin.slice(0, THIN_CLASSES_SHOWN).map((each) => each.group);
+}
+
+/** Show the examples once the gateway has them, unless the campaign is no longer `isChosen` when they arrive. */
+export async function showExamples({ number, has_examples: hasExamples }, isChosen) {
+  if (!hasExamples || at("examples").hasChildNodes()) return;
+  const examples = await getJson(`/data/campaigns/${number}/examples`);
+  if (isChosen()) at("examples").replaceChildren(...examples.map((cells) => listEntry(parsePreviews(cells))));
+}

@@ -1,0 +1,167 @@
+// The part of the form that makes the next item: the group columns, the prompt, and a field for each other column.
+
+import { at, field, h, reporting, showText } from "../dom.js";
+import { t } from "../words.js";
+import { visitorQuery } from "./admission.js";
+import { Fields, options, photoPickers } from "./fields.js";
+import { checkCell, columnsAsked, previewItem, showCells } from "./items.js";
+import { decodePhoto } from "./photos.js";
+import { PromptQueue } from "./prompts.js";
+
+/** @import { Form } from "./form.js" */
+
+const MAX_ERRORS_SHOWN = 3;
+
+/** Return the column with an item's one class, if the visitor chooses one. */
+export function classColumn(campaign) {
+  return columnsAsked(campaign, "each").find(({ role, kind }) => role === "label" && kind === "category");
+}
+
+/** Return the column of photos or texts if an item has only that and a class. Many can then be added at once. */
+function bulkColumn(campaign) {
+  const [column, ...others] = columnsAsked(campaign, "each").filter((each) => each !== classColumn(campaign));
+  const isPlain = !campaign.has_prompts && others.length === 0 && ["image", "text"].includes(column?.kind);
+  return isPlain ? column : undefined;
+}
+
+/** The editor for the campaign that a form has chosen. */
+export class Editor {
+  #form;
+  #campaign;
+  #groupFields = new Fields();
+  #itemFields = new Fields();
+  /** @type {PromptQueue | undefined} */
+  #prompts;
+  #shownPrompt;
+
+  /** @param {Form} form */
+  constructor(form) {
+    this.#form = form;
+    this.#campaign = form.campaign;
+  }
+
+  mount() {
+    const campaign = this.#campaign;
+    const bulk = bulkColumn(campaign);
+    if (campaign.has_prompts) this.#prompts = new PromptQueue(campaign.number, this.#form.draftKey());
+    if (!bulk) this.#itemFields = Fields.of(columnsAsked(campaign, "each"));
+    this.#groupFields = Fields.of(columnsAsked(campaign, "once"), this.#groups());
+    at("group-fields").replaceChildren(...this.#groupFields.elements);
+    at("fields").replaceChildren(...(bulk ? this.#bulkControls(bulk) : this.#itemFields.elements));
+    at("prompt").replaceChildren();
+    at("add").hidden = Boolean(bulk);
+    at("skip").hidden = !campaign.has_prompts;
+    const isAnswered = localStorage.getItem(this.#groupsKey) !== null;
+    this.showGroups(!isAnswered && this.#groupFields.elements.length > 0);
+    this.#showPrompt();
+  }
+
+  /** Release the microphone. */
+  close() {
+    this.#itemFields.clear();
+  }
+
+  get #groupsKey() {
+    return `groups ${this.#form.draftKey(this.#campaign)}`;
+  }
+
+  /** @returns {Map<string, any>} */
+  #groups() {
+    return new Map(JSON.parse(localStorage.getItem(this.#groupsKey)));
+  }
+
+  saveGroups() {
+    localStorage.setItem(this.#groupsKey, JSON.stringify([...this.#groupFields.read()]));
+    this.showGroups(false);
+  }
+
+  /** Show either the fields of the group columns, or their values and the next item. */
+  showGroups(isAsking) {
+    const columns = columnsAsked(this.#campaign, "once");
+    at("ask-groups").hidden = !isAsking;
+    at("next-item").hidden = isAsking;
+    at("saved-groups").hidden = columns.length === 0;
+    if (isAsking) return;
+    const cells = previewItem(columns, { cells: this.#groups() });
+    showText("group-values", cells.map(({ name, text }) => `${name}: ${text}`).join(", ") || t("No details given"));
+  }
+
+  /** Add what the fields hold to the draft, and go on to the next prompt. */
+  async add() {
+    const cells = this.#itemFields.read();
+    if ([...cells.values()].every((value) => value === null)) throw new Error(t("Fill in the fields first."));
+    this.#append(cells, this.#prompts?.current);
+    this.#itemFields.clear();
+    this.#prompts?.advance();
+    await Promise.all([this.#form.keep(this.#form.items), this.refresh()]);
+  }
+
+  async skip() {
+    this.#itemFields.clear();
+    this.#prompts.skip();
+    await this.refresh();
+  }
+
+  /** Show the current prompt, and fetch one if there is none. */
+  async refresh() {
+    this.#showPrompt();
+    await this.#prompts?.fill(visitorQuery(this.#form.chain, this.#campaign.number), this.#form.items);
+    if (this.#form.editor === this) this.#showPrompt();
+  }
+
+  #showPrompt() {
+    const prompt = this.#prompts?.current;
+    const isLacking = Boolean(this.#prompts) && !prompt;
+    const reason = this.#prompts?.isExhausted ? t("You have answered or skipped everything.") : t("Preparing …");
+    showText("no-prompt", isLacking ? reason : "");
+    at("answer").hidden = isLacking;
+    if (prompt !== this.#shownPrompt) at("prompt").replaceChildren(...showCells(prompt?.cells ?? []));
+    this.#shownPrompt = prompt;
+  }
+
+  #append(cells, prompt) {
+    this.#form.append({ id: Math.random(), cells: new Map([...this.#groups(), ...cells]), prompt });
+  }
+
+  #bulkControls(column) {
+    const names = classColumn(this.#campaign)?.names;
+    const menu = names
+      ? h("label", {}, t("Label of what you add next"), h("select", { id: "label" }, options(names)))
+      : "";
+    if (column.kind === "image") {
+      const convert = (file) => decodePhoto(file, column.shape);
+      return [menu, photoPickers(async (files) => (await this.#addMany(column, files, convert)).message, true)];
+    }
+    const texts = h("textarea", { rows: 3, dir: "auto" });
+    const addTexts = reporting("add-status", async () => {
+      const lines = texts.value.split("\n").map((line) => line.trim());
+      const { refused, message } = await this.#addMany(column, lines.filter(Boolean), (line) => line);
+      texts.value = refused.join("\n");
+      return message;
+    });
+    const button = h("button", { type: "button", click: addTexts }, t("Add texts"));
+    return [menu, h("label", {}, t("Texts, one per line"), texts), button];
+  }
+
+  /** Add what `convert` makes of each source. Return the sources that were refused, and a message that says why. */
+  async #addMany(column, sources, convert) {
+    const label = classColumn(this.#campaign);
+    const shared = label ? [[label.name, label.names[field("label").value]]] : [];
+    const refused = [];
+    const errors = new Set();
+    showText("add-status", t("Preparing …"));
+    for (const source of sources) {
+      try {
+        const value = await convert(source);
+        if (this.#form.editor !== this) break; // the visitor chose another campaign meanwhile
+        checkCell(column, value);
+        this.#append([...shared, [column.name, value]]);
+      } catch (error) {
+        refused.push(source);
+        errors.add(error.message);
+      }
+    }
+    await this.#form.keep(this.#form.items);
+    return { refused, message: [...errors].slice(0, MAX_ERRORS_SHOWN).join(" ") };
+  }
+}

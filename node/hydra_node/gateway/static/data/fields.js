@@ -1,0 +1,174 @@
+// The control with which a visitor fills in each kind of column.
+
+import { filePicker, h } from "../dom.js";
+import { t } from "../words.js";
+import { checkCell, previewCell, showCells, titleOf } from "./items.js";
+import { decodePhoto } from "./photos.js";
+import { audioField } from "./recorder.js";
+
+/**
+ * @typedef {object} Field
+ * @property {HTMLElement} element
+ * @property {() => any} read Returns the value, or null if there is none. Throws if what was entered is none.
+ * @property {() => void} clear
+ */
+
+const MAX_CHOICES_LISTED = 8;
+const INVISIBLE = /[\p{Bidi_Control}\u200b\ufeff]/gu; // pasted along with a name, they would make it another category
+
+/** The fields of some columns. */
+export class Fields {
+  /** @type {Map<any, Field>} */
+  #byColumn;
+
+  constructor(byColumn = new Map()) {
+    this.#byColumn = byColumn;
+  }
+
+  /** Create fields for `columns`. Numbers and open categories start with the `saved` values. */
+  static of(columns, saved = new Map()) {
+    return new Fields(new Map(columns.map((each) => [each, FIELDS[each.kind](each, saved.get(each.name) ?? null)])));
+  }
+
+  get elements() {
+    return [...this.#byColumn.values()].map((each) => each.element);
+  }
+
+  /** Return the values by column name. Throws if one is missing or does not fit. */
+  read() {
+    const cells = new Map();
+    for (const [column, field] of this.#byColumn) {
+      cells.set(column.name, field.read());
+      checkCell(column, cells.get(column.name));
+    }
+    return cells;
+  }
+
+  clear() {
+    for (const field of this.#byColumn.values()) field.clear();
+  }
+}
+
+/** Return the options of a menu, whose values are positions. */
+export function options(names, chosen = 0) {
+  return names.map((name, value) => h("option", { value, selected: value === chosen }, name));
+}
+
+/** Return the buttons that pass photos from the camera or the gallery to `onFiles`. */
+export function photoPickers(onFiles, multiple) {
+  const camera = filePicker(t("Take a photo"), { accept: "image/*", capture: "environment" }, onFiles);
+  const gallery = filePicker(t("Pick photos"), { accept: "image/*", multiple }, onFiles);
+  gallery.classList.add("secondary");
+  return h("div", { class: "row" }, camera, gallery);
+}
+
+/** @returns {Field} A labeled control, whose text `parse` converts unless it is empty. */
+function inputField(name, control, parse, ...more) {
+  return {
+    element: h("div", {}, h("label", {}, h("bdi", {}, titleOf(name)), control), ...more),
+    read() {
+      // Browsers report what they cannot parse as empty, which would pass for a missing value.
+      if (control.validity.badInput) throw new Error(t("“{column}” is not valid.", { column: titleOf(name) }));
+      const text = control.value.trim();
+      return text ? parse(text) : null;
+    },
+    clear() {
+      control.value = "";
+    },
+  };
+}
+
+const textArea = () => h("textarea", { rows: 2, dir: "auto" });
+
+function numberField({ name, date }, saved) {
+  const input = h("input", date ? { type: "datetime-local" } : { type: "number", step: "any" });
+  const unit = date ? 1000 : 1;
+  if (saved !== null) input.valueAsNumber = unit * saved;
+  return inputField(name, input, (text) => {
+    const isRounded = /^-?\d+$/.test(text) && BigInt(text) !== BigInt(input.valueAsNumber);
+    if (isRounded) throw new Error(t("“{column}” has too many digits.", { column: titleOf(name) }));
+    return input.valueAsNumber / unit;
+  });
+}
+
+function categoryField(column, saved) {
+  const { name, names, role } = column;
+  if (role !== "label") {
+    const list = `names-${encodeURIComponent(name)}`;
+    const input = h("input", { type: "text", dir: "auto", autocapitalize: "off", list, value: saved ?? "" });
+    const suggestions = names.map((value) => h("option", { value }));
+    const parse = (text) => text.replace(INVISIBLE, "").trim().normalize("NFC") || null;
+    return inputField(name, input, parse, h("datalist", { id: list }, suggestions));
+  }
+  // Nothing is chosen at first, because people tend to accept a default.
+  if (names.length <= MAX_CHOICES_LISTED) return choiceField(column, "radio");
+  return inputField(name, h("select", {}, h("option"), options(names, -1)), (position) => names[position]);
+}
+
+/** @returns {Field} */
+function choiceField({ name, names }, type) {
+  const boxes = names.map(() => h("input", { type, name: `choice-${name}` }));
+  const labels = names.map((each, index) => h("label", { class: "check" }, boxes[index], h("bdi", {}, each)));
+  return {
+    element: h("fieldset", {}, h("legend", {}, h("bdi", {}, titleOf(name))), labels),
+    read() {
+      const chosen = names.filter((_, index) => boxes[index].checked);
+      return type === "checkbox" ? chosen : (chosen[0] ?? null);
+    },
+    clear() {
+      for (const box of boxes) box.checked = false;
+    },
+  };
+}
+
+/** @returns {Field} One exchange of a conversation, or the half of it that the column holds. */
+function messagesField(column) {
+  const turn = (name, role) => inputField(name, textArea(), (content) => ({ role, content }));
+  const turns = [];
+  if (column.role !== "completion") turns.push(turn(t("Question"), "user"));
+  if (column.role !== "prompt") turns.push(turn(t("Answer"), "assistant"));
+  return {
+    element: h("div", {}, ...turns.map((each) => each.element)),
+    read() {
+      const messages = turns.map((each) => each.read());
+      return messages.includes(null) ? null : messages;
+    },
+    clear() {
+      for (const each of turns) each.clear();
+    },
+  };
+}
+
+/** @returns {Field} */
+function imageField(column) {
+  let photo = null;
+  const shown = h("div", { class: "picked" });
+  const pick = async ([file]) => {
+    photo = await decodePhoto(file, column.shape);
+    shown.replaceChildren(...showCells([previewCell(column, photo)]));
+  };
+  return {
+    element: h("div", {}, photoPickers(pick, false), shown),
+    read: () => photo,
+    clear() {
+      photo = null;
+      shown.replaceChildren();
+    },
+  };
+}
+
+const FIELDS = {
+  audio: audioField,
+  image: imageField,
+  number: numberField,
+  category: categoryField,
+  categories: (column) => choiceField(column, "checkbox"),
+  messages: messagesField,
+  text: ({ name }) => inputField(name, textArea(), (text) => text),
+  words: ({ name }) => inputField(name, textArea(), (text) => text.split(/\s+/)),
+};
+
+/** Return whether the page has a field for all that a campaign asks for, and an upload has room for an item. */
+export function canCollect({ columns, max_items: most }) {
+  return most > 0 && columns.every((column) => column.asked === "never" || column.kind in FIELDS);
+}

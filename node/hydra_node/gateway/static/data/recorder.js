@@ -1,0 +1,107 @@
+// The field that records a clip, plays it back and records it again.
+
+import { filePicker, h, reporting, showText } from "../dom.js";
+import { t } from "../words.js";
+import { decodeClip, playButton, SAMPLE_RATE, stopPlaying, tooLong } from "./audio.js";
+
+// The filters for calls remove parts of speech, and a model should learn from the room as it is.
+const MICROPHONE = { audio: { echoCancellation: false, noiseSuppression: false } };
+const BITS_PER_SECOND = 128_000;
+const GRACE_SECONDS = 5; // for the pauses before and after speaking, which are trimmed
+
+/** @returns {import("./fields.js").Field} */
+export function audioField({ shape: [maxSamples] }) {
+  let clip = null;
+  /** @type {{stop: AbortController, isDiscarded: boolean} | null} The recording in progress. */
+  let take = null;
+
+  const toggle = () => (take ? take.stop.abort() : recordClip());
+  const button = h("button", { type: "button", click: reporting("add-status", toggle) });
+  const playback = h("div", { class: "row" });
+  const picker = filePicker(t("Pick a recording"), { accept: "audio/*,.m4a,.mp3,.wav" }, async ([file]) => {
+    clip = await decodeClip(file, maxSamples);
+    showClip();
+  });
+
+  function showClip() {
+    button.textContent = clip ? t("Record again") : t("Record");
+    button.className = clip ? "secondary" : "";
+    playback.replaceChildren(...(clip ? [playButton(clip)] : []));
+  }
+
+  function showRecording() {
+    button.textContent = t("Speak now, then tap to stop");
+    button.className = "recording";
+  }
+
+  async function recordClip() {
+    take = { stop: new AbortController(), isDiscarded: false };
+    stopPlaying();
+    showText("add-status", "");
+    playback.replaceChildren();
+    button.textContent = t("Preparing …");
+    try {
+      const file = await record(maxSamples, take.stop.signal, showRecording);
+      const recorded = file && !take.isDiscarded && (await decodeClip(file, maxSamples));
+      if (recorded && !take.isDiscarded) clip = recorded;
+    } finally {
+      take = null;
+      showClip();
+    }
+  }
+
+  showClip();
+  const obstacle = whyNoMicrophone();
+  const controls = h("div", { class: "row" }, obstacle ? picker : button, playback);
+  return {
+    element: h("div", {}, obstacle && h("p", { class: "quiet" }, obstacle), controls),
+    read() {
+      if (take) throw new Error(t("Stop the recording first."));
+      return clip;
+    },
+    clear() {
+      // A recording that ended after a skip would otherwise become the answer to the next prompt.
+      if (take) take.isDiscarded = true;
+      take?.stop.abort();
+      clip = null;
+      showClip();
+    },
+  };
+}
+
+function whyNoMicrophone() {
+  const remedy = t("Record with your phone's own app, and pick the file here.");
+  if (!isSecureContext) return `${t("This page has no HTTPS, so browsers give it no microphone.")} ${remedy}`;
+  if (!(navigator.mediaDevices && globalThis.MediaRecorder)) return `${t("This browser cannot record.")} ${remedy}`;
+  return "";
+}
+
+/** Record until `stop`, in the browser's own format. Return the file, or null if it was stopped before it began. */
+async function record(maxSamples, stop, onStart) {
+  const stream = await navigator.mediaDevices.getUserMedia(MICROPHONE).catch((cause) => {
+    const message =
+      cause.name === "NotAllowedError"
+        ? t("Allow the microphone for this page in the browser's settings, and try again.")
+        : t("No microphone is available. Close other apps that use it, and try again.");
+    throw new Error(message, { cause });
+  });
+  let timer;
+  try {
+    if (stop.aborted) return null;
+    const recorder = new MediaRecorder(stream, { audioBitsPerSecond: BITS_PER_SECOND });
+    return await new Promise((resolve, reject) => {
+      const interrupt = () => reject(new Error(t("The recording was interrupted. Record it again.")));
+      recorder.onstart = onStart;
+      recorder.onerror = interrupt;
+      stream.getAudioTracks()[0].onmute = interrupt; // as by an incoming call
+      recorder.ondataavailable = ({ data }) => (stop.aborted ? resolve(data) : interrupt());
+      stop.addEventListener("abort", () => recorder.stop());
+      timer = setTimeout(() => reject(tooLong(maxSamples)), 1000 * (maxSamples / SAMPLE_RATE + GRACE_SECONDS));
+      recorder.start();
+    });
+  } finally {
+    clearTimeout(timer);
+    // While a page holds the microphone, an iPhone plays through its earpiece.
+    for (const track of stream.getTracks()) track.stop();
+  }
+}

@@ -1,0 +1,282 @@
+"""Phones give speech, answers, labels and table rows to the campaigns of a hosted network, also from right to left."""
+
+import io
+import json
+import re
+import shutil
+import string
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow.parquet as pq
+import pytest
+from PIL import Image
+from playwright.sync_api import Browser, Page, Route, expect
+
+from hydra_node import Campaign, CampaignRequest
+from hydra_node.chain.bindings.events import Committed, Revoked
+from hydra_node.datasets import audio
+from hydra_node.gateway.translation import WORDS_FILE, Translation
+from tests.support.gateway import TIMEOUT_MS, check_layout, new_phone, open_page, phone_browser, shows, submit
+from tests.support.hosting import Hosted, hosted
+from tests.support.microphone import Microphone
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+LAN_ADDRESS = "192.0.2.1"  # mapped to loopback, but no secure context
+ARABIC = Path(__file__).with_name("arabic.json")
+DRAFT_CLIP = """async () => {
+  const { keys, get } = await import("/static/vendor/idb-keyval.js");
+  const draft = await get((await keys()).find((key) => key.startsWith("draft")));
+  return [...draft.at(-1).cells.get("audio")];
+}"""
+ALL_WORDS = """() => {
+  const page = document.documentElement.cloneNode(true);
+  for (const data of page.querySelectorAll("noscript, code, #campaign option")) data.remove();
+  const names = [...page.querySelectorAll("[aria-label], [alt]")].map((each) => each.ariaLabel ?? each.alt);
+  return [page.textContent, ...names].join(" ");
+}"""
+
+
+@pytest.fixture(scope="module")
+def host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hosted]:
+    with hosted(tmp_path_factory.mktemp("host")) as running:
+        yield running
+
+
+@pytest.fixture
+def microphone(tmp_path: Path) -> Microphone:
+    return Microphone(tmp_path / "microphone.wav")
+
+
+@pytest.fixture
+def browser(microphone: Microphone) -> Iterator[Browser]:
+    with phone_browser(f"--host-resolver-rules=MAP {LAN_ADDRESS} 127.0.0.1", *microphone.flags) as running:
+        yield running
+
+
+def write(file: Path, *lines: str) -> Path:
+    file.parent.mkdir(exist_ok=True)
+    file.write_text("\n".join(lines), encoding="utf-8")
+    return file
+
+
+def tone(hertz: int, seconds: int = 1) -> audio.Clip:
+    phases = 2 * np.pi * hertz * np.arange(seconds * audio.SAMPLE_RATE) / audio.SAMPLE_RATE
+    return (8000 * np.sin(phases)).astype(np.int16)
+
+
+def invite(host: Hosted, reference: Path, **options: Any) -> tuple[Campaign, str]:
+    """Open a campaign, and return it with a link for three items."""
+    campaign = host.owner.create_campaign(CampaignRequest(reference=reference, reward=200, **options))
+    return campaign, campaign.invite(max_items=3, gateway=host.network.page_link()).link
+
+
+def invite_to_read(
+    host: Hosted, folder: Path, group: str, sentences: list[str], **options: Any
+) -> tuple[Campaign, str]:
+    rows = [f"{number}.wav,{sentence},ب" for number, sentence in enumerate(sentences)]
+    reference = write(folder / "mine" / "metadata.csv", f"file_name,text,{group}", *rows).parent
+    for number in range(len(sentences)):
+        (reference / f"{number}.wav").write_bytes(audio.encode(tone(200 + 50 * number)))
+    return invite(host, reference, prompts=write(folder / "sentences.txt", *sentences), encoder="none", **options)
+
+
+def tap(page: Page, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).tap()
+
+
+def submit_and_buy(page: Page, campaign: Campaign, folder: Path) -> list[dict[str, Any]]:
+    """Submit the draft, close the campaign, and return the rows of its dataset."""
+    submit(page)
+    shows(page, "#submitted", "Published to the validators")
+    campaign.cancel()
+    campaign.export(folder / "bought.parquet")
+    return pq.read_table(folder / "bought.parquet").to_pylist()
+
+
+def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
+    host: Hosted, browser: Browser, microphone: Microphone, tmp_path: Path
+) -> None:
+    campaign, link = invite_to_read(host, tmp_path, "dialect", ["Good morning", "It rains today", "See you soon"])
+    page = open_page(new_phone(browser, permissions=["microphone"]), link)
+    page.get_by_label("dialect").fill("northern")
+    for term in ("Your voice can identify you", "license CC0-1.0", "guaranteed for up to 3 items"):
+        expect(page.get_by_text(term)).to_be_visible()
+    check_layout(page, "rows-groups")
+    tap(page, "Continue")
+    skipped = page.locator("#prompt .cell").inner_text()
+    tap(page, "Record")
+    page.locator(".recording").wait_for()
+    tap(page, "Skip")
+    expect(page.locator("#prompt")).not_to_have_text(skipped)
+    page.get_by_role("button", name="Record", exact=True).wait_for()
+    microphone.record(page, tone(0))
+    shows(page, "#add-status", "Nothing can be heard")
+    tap(page, "Add")
+    shows(page, "#add-status", "Make a recording first")
+
+    microphone.record(page, tone(900))
+    page.locator("#fields .play").tap()
+    page.wait_for_function("() => document.querySelector('audio').ended")
+    microphone.record(page, tone(440))
+    tap(page, "Add")
+    shows(page, "#count", "1 added")
+    clip = page.evaluate(DRAFT_CLIP)
+    assert np.abs(np.fft.rfft(clip)).argmax() * audio.SAMPLE_RATE / len(clip) == pytest.approx(440, abs=10)
+
+    page.route(re.compile(r"/data/submissions\?"), lambda route: route.abort(), times=1)
+    submit(page, "Your items are still on this device")
+    page.reload()
+    shows(page, "#saved-groups", "dialect: northern")
+    assert page.evaluate(DRAFT_CLIP) == clip
+
+    def lose_answer(route: Route) -> None:
+        route.fetch()
+        route.abort()
+
+    page.route(re.compile(r"\?signature="), lose_answer, times=1)
+    submit(page, "cannot be reached")
+    shows(page, "#submitted", "Published to the validators")
+    shows(page, "#count", "0 added")
+    history = host.owner.session.reader.history
+    history.refresh()
+    assert [each.item_count for each in history.find(Committed, job_id=campaign.number)] == [1]
+    assert page.page_errors() == []
+
+
+def test_without_https_a_phone_picks_a_file(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    _, link = invite_to_read(host, tmp_path, "dialect", ["Good evening", "It snows today"], sealed=True)
+    page = open_page(new_phone(browser, color_scheme="dark"), link.replace("127.0.0.1", LAN_ADDRESS))
+    tap(page, "Continue")
+    page.get_by_text("no HTTPS").wait_for()
+
+    def pick(content: bytes) -> None:
+        page.get_by_label("Pick a recording").set_input_files(
+            {"name": "a.wav", "mimeType": "audio/wav", "buffer": content}
+        )
+
+    pick(b"no sound")
+    shows(page, "#add-status", "cannot read the recording")
+    pick(audio.encode(tone(440, seconds=29)))
+    shows(page, "#add-status", "can last up to")
+    pick(audio.encode(tone(440)))
+    shows(page, "#fields", "Play (1.0 s)")
+    check_layout(page, "rows-plain-http")
+    tap(page, "Add")
+    shows(page, "#count", "1 added")
+    assert np.abs(page.evaluate(DRAFT_CLIP) - tone(440)).max() <= 1
+    submit(page)
+
+
+def test_an_answer_reaches_the_dataset_with_its_question(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    reference = write(tmp_path / "answers.csv", "prompt,completion", "When do you sow maize?,After the first rains.")
+    prompts = write(tmp_path / "questions.csv", "prompt", "When do you pick <b>mangoes</b>?")
+    campaign, link = invite(host, reference, prompts=prompts, encoder="none", language_model="none")
+    page = open_page(new_phone(browser), link)
+    shows(page, "#prompt", "<b>mangoes</b>")
+    page.get_by_label("Answer").fill("In December,\nwhen they are ripe.")
+    check_layout(page, "rows-answer")
+    tap(page, "Add")
+    shows(page, "#no-prompt", "answered or skipped everything")
+    row = {"prompt": "When do you pick <b>mangoes</b>?", "completion": "In December,\nwhen they are ripe."}
+    assert row in submit_and_buy(page, campaign, tmp_path)
+
+
+def test_a_posted_photo_is_labeled(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    for name, color in [("known/ripe", "red"), ("known/unripe", "green"), ("unknown", "lime")]:
+        (tmp_path / name).mkdir(parents=True)
+        Image.new("RGB", (32, 48), color).save(tmp_path / name / "fruit.png")
+    campaign, link = invite(host, tmp_path / "known", prompts=tmp_path / "unknown", encoder="none")
+    page = open_page(new_phone(browser), link)
+    tap(page, "Add")
+    shows(page, "#add-status", "is missing")
+    page.get_by_role("radio", name="unripe").check()
+    check_layout(page, "rows-label")
+    tap(page, "Add")
+    rows = submit_and_buy(page, campaign, tmp_path)
+    labels = {Image.open(io.BytesIO(row["image"]["bytes"])).getpixel((0, 0)): row["label"] for row in rows}
+    assert labels[0, 255, 0] == labels[0, 128, 0] != labels[255, 0, 0]
+
+
+def test_a_table_row_is_exact_and_is_withdrawn_from_another_phone(
+    host: Hosted, browser: Browser, tmp_path: Path
+) -> None:
+    grams = np.random.default_rng(0).integers(300_000_000, 500_000_000, 40)
+    lines = [f"{each},{['Lima', 'Pune'][n // 20]},{['late', 'punctual'][n % 2]}" for n, each in enumerate(grams)]
+    campaign, link = invite(host, write(tmp_path / "ships.csv", "grams,city,label", *lines))
+    page = open_page(new_phone(browser), link)
+    page.get_by_label("grams").fill("397317001")
+    page.get_by_label("city").fill("Lima")
+    page.get_by_role("radio", name="late").check()
+    tap(page, "Add")
+    check_layout(page, "rows-table")
+    assert 397317001 in [row["grams"] for row in submit_and_buy(page, campaign, tmp_path)]
+    shows(page, "#submitted", "HYDRA paid to")
+    page.get_by_text("Where your pay goes").tap()
+    with page.expect_download() as backup:
+        tap(page, "Back up key")
+
+    host.network.stop()
+    (relayed,) = (host.folder.path / "page").rglob("relayed")
+    shutil.rmtree(relayed)  # as the gateway does after a month
+    host.network.start()
+    later = open_page(new_phone(browser), host.network.page_link())
+    later.on("dialog", lambda dialog: dialog.accept())
+    later.get_by_text("Where your pay goes").tap()
+    later.get_by_label("Restore key").set_input_files(backup.value.path())
+    tap(later, "Withdraw")
+    check_layout(later, "rows-withdraw")
+    tap(later, "Yes, withdraw it")
+    shows(later, "#submitted", "You have withdrawn")
+    page.reload()
+    shows(page, "#submitted", "You have withdrawn")
+    history = host.owner.session.reader.history
+    history.refresh()
+    assert len(history.find(Revoked, job_id=campaign.number)) == 1
+
+
+def write_translation(file: Path) -> Path:
+    """Complete the Arabic of the first screen, by spelling all other texts in Arabic letters."""
+    letters = str.maketrans(string.ascii_letters, 2 * "ابتثجحخدذرزسشصضطظعغفقكلمنو")
+    words = {
+        english: "".join(part if "{" in part else part.translate(letters) for part in re.split(r"(\{\w+\})", english))
+        for english in Translation.load(WORDS_FILE).words
+    }
+    return write(
+        file, json.dumps({"language": "ar", "direction": "rtl", "words": words | Translation.load(ARABIC).words})
+    )
+
+
+def test_one_file_translates_every_word_and_mirrors_the_page(
+    host: Hosted, browser: Browser, microphone: Microphone, tmp_path: Path
+) -> None:
+    def english_words(page: Page) -> list[str]:
+        return re.findall(r"[A-Za-z]+", re.sub(r"HYDRA|CC0|0x\w+", "", page.evaluate(ALL_WORDS)))
+
+    host.network.start(translation=write_translation(tmp_path / "ar.json"))
+    try:
+        sentences = ["صباح الخير يا صديقي.", "الجو جميل اليوم.", "أين المدرسة؟"]
+        _, link = invite_to_read(host, tmp_path, "اللهجة", sentences, title="أصواتنا", consent="أوافق على نشر صوتي.")
+        page = open_page(new_phone(browser, permissions=["microphone"]), link)
+        page.get_by_label("اللهجة").fill("\u200fمصرية")
+        page.locator("#save-groups").tap()
+        microphone.record(page, tone(440))
+        page.locator("#add").tap()
+        microphone.record(page, tone(660))
+        check_layout(page, "rows-arabic")
+        assert page.evaluate("add.getBoundingClientRect().x < skip.getBoundingClientRect().x")
+        assert english_words(page) == []
+        submit(page, "شكرًا")
+        page.locator("#submitted button").tap()
+        expect(page.get_by_role("dialog")).to_be_visible()
+        assert english_words(page) == []
+
+        stranger = open_page(new_phone(browser), link)
+        for refusal in ("#forget-link:visible", "#admission:has-text('0x')"):  # the second has values in its words
+            expect(stranger.locator(refusal)).to_be_visible(timeout=TIMEOUT_MS)
+            assert english_words(stranger) == []
+            stranger.locator(refusal).tap()
+    finally:
+        host.network.start(translation=WORDS_FILE)
