@@ -14,6 +14,8 @@ what a lot earns per submitted item when it is alone in its campaign, relative t
 - `gaming`: `gain` is what padding an honest lot with bad items, or splitting it across ten wallets, adds to its pay.
   The other attackers are each alone in a campaign. `optimizer` scores five times as many disguised copies of
   the reference as it needs, and submits the best.
+- `latecomers`: an attacker reads an honest lot that was revealed before its own commitment, and submits altered
+  copies. `prices` is what it earns per item; altered copies of the reference, which is always public, are the baseline.
 - `utility`: the accuracy of a logistic regression on embeddings, trained on the reference and a selection from three
   honest and three dishonest lots. cleanlab's selection is included if it is installed.
 
@@ -42,6 +44,7 @@ from hydra_node.protocol.scoring_models import catalog
 from hydra_node.protocol.scoring_models.catalog import Models
 from hydra_node.system import allocator
 from hydra_validator.scoring.encoders import fit_encoder
+from hydra_validator.scoring.rule import ORDINARY, POOR_SUBMISSION
 
 MODE = result.Mode.LOCAL
 SMALL_LOT, CLASS_LOT, TRIALS, TEST_ITEMS = 20, 50, 20, 1000
@@ -118,6 +121,26 @@ class MeasuredTrial(Trial):
                 yield name, "paid", float(np.mean([entry.score > 0 for entry in scores]))
                 yield name, "accepted", float(np.mean([np.mean(entry.accepted) for entry in scores]))
 
+    def latecomers(self) -> Iterator[Figure]:
+        copies = {
+            "exact copies of an earlier lot": self.honest,
+            "altered copies of an earlier lot": lots.disguise(self.corpus, self.honest, LOT, self.random),
+            "altered copies of the reference": lots.disguise(self.corpus, self.reference, LOT, self.random),
+        }
+        for name, lot in copies.items():
+            original, copy = self.score(self.honest, lot)
+            yield name, "prices", copy.score / ORDINARY / len(lot)
+            yield name, "original", original.score / ORDINARY / len(self.honest)
+
+        # The attacker runs the scorer at home, and keeps the drafts that are least like anything known.
+        drafts = lots.disguise(self.corpus, self.honest, 2 * LOT, self.random)
+        _, trial = self.score(self.honest, drafts)
+        passing = [index for index, reason in enumerate(trial.reasons) if reason in ("", POOR_SUBMISSION)]
+        best = [drafts[index] for index in sorted(passing, key=lambda index: -trial.novelty[index])[: LOT // 4]]
+        _, copy = self.score(self.honest, best)
+        yield "selected copies of an earlier lot", "prices", copy.score / ORDINARY / max(1, len(best))
+        yield "selected copies of an earlier lot", "items", len(best)
+
     def gaming(self) -> Iterator[Figure]:
         alone = max(1, self.score(self.honest)[0].score)
         own = {"own disguised copies": lots.disguise(self.corpus, self.honest, LOT, self.random)}
@@ -192,7 +215,7 @@ def _confident_learning(features: Any, labels: Any) -> Any:
     return ~importlib.import_module("cleanlab.filter").find_label_issues(dense, probabilities, n_jobs=1)
 
 
-PARTS = {name: getattr(MeasuredTrial, name) for name in ("lots", "shifted", "small", "gaming", "utility")}
+PARTS = {name: getattr(MeasuredTrial, name) for name in ("lots", "shifted", "small", "gaming", "latecomers", "utility")}
 
 
 def read_corpora(paths: Sequence[Path]) -> Iterator[Corpus]:
