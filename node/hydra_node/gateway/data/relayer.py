@@ -321,7 +321,8 @@ class Relayer:
         payload = prepared.encrypt(keys) if keys else prepared.payload
         revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
-        admission = find_admission(self._history, campaign, account, self._link_key(campaign, account, redemption))
+        link_key = self._link_key(campaign, account, redemption)
+        admission = find_admission(self._history, campaign, account, link_key, policy=policy)
         lot = admission.lot(opening.commitment, opening.item_count)
         submission = Relayed(
             **asdict(opening),

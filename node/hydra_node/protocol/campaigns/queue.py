@@ -13,6 +13,7 @@ from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.events.index import Fold
 from hydra_node.chain.events.store import EventStore
+from hydra_node.protocol.campaigns.abstention import UNCHECKED_PERCENT
 from hydra_node.protocol.campaigns.documents import campaign_terms
 
 _EXPIRIES_PER_TRANSACTION = 100
@@ -39,10 +40,19 @@ def wanted_items(history: EventStore, campaign: int) -> int:
 
 def free_items(history: EventStore, campaign: int) -> int:
     """Return how many items the next place can be guaranteed. The registry agrees after `expire_overdue`."""
-    strangers = history.find(Committed, job_id=campaign, invitation=ZERO_ADDRESS)
-    queued = sum(commit.item_count for commit in strangers if has_place(history, commit))
-    queued += history.fold(_INVITED_ITEMS, history, job_id=campaign)
+    queued = _strangers_items(history, campaign) + history.fold(_INVITED_ITEMS, history, job_id=campaign)
     return max(0, wanted_items(history, campaign) - queued)
+
+
+def free_unchecked_items(history: EventStore, campaign: int) -> int:
+    """Return how many unchecked items fit under the cap for strangers, even if all earlier ones are unchecked too."""
+    cap = wanted_items(history, campaign) * UNCHECKED_PERCENT // 100
+    return max(0, cap - _strangers_items(history, campaign))
+
+
+def _strangers_items(history: EventStore, campaign: int) -> int:
+    commits = history.find(Committed, job_id=campaign, invitation=ZERO_ADDRESS)
+    return sum(commit.item_count for commit in commits if has_place(history, commit))
 
 
 def _add_invited(total: int, new: Sequence[Invited | InvitationRevoked], history: EventStore) -> int:

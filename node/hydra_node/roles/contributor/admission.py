@@ -14,8 +14,8 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS
-from hydra_node.protocol.campaigns.queue import free_items
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, CampaignPolicy
+from hydra_node.protocol.campaigns.queue import free_items, free_unchecked_items
 from hydra_node.system.terminal import pluralize
 
 
@@ -67,7 +67,13 @@ class Admission:
 
 
 def find_admission(
-    history: EventStore, campaign: int, contributor: str, link_key: str = "", *, beyond_budget: bool = False
+    history: EventStore,
+    campaign: int,
+    contributor: str,
+    link_key: str = "",
+    *,
+    policy: CampaignPolicy | None = None,
+    beyond_budget: bool = False,
 ) -> Admission:
     """Return the conditions on which a contributor may commit.
 
@@ -76,6 +82,7 @@ def find_admission(
         campaign: Campaign ID.
         contributor: The contributor's address.
         link_key: The address of its link's key, if it has a link.
+        policy: The campaign's policy. If it leaves every item unchecked, a stranger's guarantee ends at their cap.
         beyond_budget: Whether a stranger's room includes items that are not guaranteed.
 
     Raises:
@@ -98,11 +105,19 @@ def find_admission(
             remedy=f"ask its sponsor for a link, or to invite {contributor}",
         )
     guaranteed = min(room, free_items(history, campaign))
+    if policy and _checks_nothing(policy):
+        guaranteed = min(guaranteed, free_unchecked_items(history, campaign))
     if beyond_budget:
         return Admission(None, room, guaranteed)
     if guaranteed < MIN_ITEMS:
         raise HydraError(f"the budget of campaign {campaign} is taken by those who came first")
     return Admission(None, guaranteed, guaranteed)
+
+
+def _checks_nothing(policy: CampaignPolicy) -> bool:
+    """Return whether every accepted item will count as unchecked. Only a campaign with prompts has few examples."""
+    examples = sum(policy.reference_counts[: policy.view.classes])
+    return bool(policy.view.unchecked_columns) or (policy.prompts is not None and examples < MIN_REFERENCE)
 
 
 def _choose_invitation(

@@ -25,6 +25,7 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
+from hydra_node.protocol.campaigns.queue import free_unchecked_items
 from hydra_node.protocol.campaigns.reading import to_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.view import RowView
@@ -85,7 +86,7 @@ def submit(
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
     if not is_committed:
-        admission = _admit(client, campaign, link_key)
+        admission = _admit(client, campaign, policy, link_key)
         admission.require_room(prepared.item_count)
         if prepared.item_count > admission.guaranteed and not beyond_budget:
             fewer = "submit that many, or " if admission.guaranteed >= admission.min_items else ""
@@ -110,13 +111,15 @@ def _read_items(table: Table, policy: CampaignPolicy, prompts: Prompts | None) -
     return check_answers(table, prompts) if prompts else to_items(table, policy.columns)
 
 
-def _admit(client: ChainClient, campaign: int, link_key: Wallet | None) -> Admission:
+def _admit(client: ChainClient, campaign: int, policy: CampaignPolicy, link_key: Wallet | None) -> Admission:
     client.history.refresh()
     if has_closed(client, campaign):
         raise HydraError(f"campaign {campaign} no longer accepts data", remedy="see: hydra-node job list")
     if link_key is None:
-        return find_admission(client.history, campaign, client.address, beyond_budget=True)
-    admission = find_admission(client.history, campaign, client.address, link_key.address, beyond_budget=True)
+        return find_admission(client.history, campaign, client.address, policy=policy, beyond_budget=True)
+    admission = find_admission(
+        client.history, campaign, client.address, link_key.address, policy=policy, beyond_budget=True
+    )
     return replace(admission, redemption=link_key.sign_typed_data(redemption_message(client, campaign, client.address)))
 
 
@@ -140,10 +143,12 @@ def _prospects(
         yield f"you are invited for {invitation.room:,} more items, and earn at most {most} in all, bonuses included"
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
-        yield (
-            "items that validators cannot check, as in thin classes and further languages, are not guaranteed: "
-            f"they are paid in order from {UNCHECKED_PERCENT}% of the budget"
-        )
+        unchecked = free_unchecked_items(client.history, campaign)
+        if unchecked < guaranteed:
+            yield (
+                f"but only {unchecked:,} are covered if validators cannot check them, as in thin classes and further "
+                f"languages: strangers' unchecked items earn at most {UNCHECKED_PERCENT}% of the budget"
+            )
     now = chain_time(client.rpc)
     pay_at = expected_pay_at(client.history, campaign, now, finality_seconds(client))
     if pay_at:

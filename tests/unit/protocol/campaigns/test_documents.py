@@ -9,14 +9,18 @@ from unittest.mock import MagicMock
 import numpy as np
 import pytest
 
+from hydra_node.chain.addresses import ZERO_ADDRESS
+from hydra_node.chain.bindings.events import CampaignOpened, Committed, JobUpdated, Revealed
 from hydra_node.datasets import items, merkle
+from hydra_node.datasets.columns import Column
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
 from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
-from hydra_node.roles.contributor.admission import Admission
+from hydra_node.roles.contributor.admission import Admission, find_admission
+from tests.support.events import FakeHistory
 from tests.support.items import array_view
 from tests.support.submissions import prepare
 
@@ -145,3 +149,15 @@ def test_a_limit_on_chain_below_the_smallest_submission_is_refused() -> None:
     assert download_policy(ipfs, MagicMock(max_items=12, price=1), job).max_items == 12
     with pytest.raises(InvalidPolicyError, match="only 11 items"):
         download_policy(ipfs, MagicMock(max_items=11), job)
+
+
+def test_a_strangers_guarantee_ends_at_the_cap_if_no_item_can_be_checked() -> None:
+    history = FakeHistory()
+    terms = MagicMock(price=1, max_items=100, max_total_items=200, max_submissions=64, invited_only=False)
+    history.emit(JobUpdated, job_id=1, job=MagicMock(reward=105, validator_fee=5))
+    history.emit(CampaignOpened, job_id=1, terms=terms)
+    history.emit(Committed, job_id=1, submission_id=1, item_count=30, invitation=ZERO_ADDRESS)
+    history.emit(Revealed, job_id=1, submission_id=1)
+    with_numeric_label = POLICY.replace(columns=(POLICY.columns[0], Column(name="age", kind="number", role="label")))
+    assert find_admission(history, 1, "ada", policy=POLICY).room == 70
+    assert find_admission(history, 1, "ada", policy=with_numeric_label).room == 20

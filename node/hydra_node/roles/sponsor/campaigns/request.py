@@ -26,7 +26,8 @@ class ScoringOptions(Options):
     supply, a folder of photos, or a .txt file with one on each line. They become public."""
     wants: Annotated[Sequence[str], Flag("--want", common=True)] = ()
     """Groups to ask for, such as "Older women: sex=Female,age>65 +50%". Conditions name a column, class, brightness,
-    grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn."""
+    grayscale, words or mentions. The title is optional, as is the bonus, which invited contributors earn within
+    the amount of their invitation."""
     new_classes: Annotated[Sequence[str], Flag("--new-class")] = ()
     """Classes to collect although the reference has no example of them."""
     languages: Annotated[Sequence[str], Flag("--language")] = ()
