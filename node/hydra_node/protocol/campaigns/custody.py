@@ -7,7 +7,7 @@ quorum lacks it, which cannot happen while another quorum holds it.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from hydra_node.chain.bindings.events import Accepted, CommitteeDrawn
 from hydra_node.chain.contracts.client import ChainClient
@@ -16,7 +16,6 @@ from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.tasks import cancel_all
 from hydra_node.p2p.transport.frames import Message
-from hydra_node.protocol.jobs.registration import committee_peers
 
 log = logging.getLogger(__name__)
 
@@ -49,14 +48,20 @@ class Custody:
         return Message(_HELD if is_held and is_held(submission) else _LACKING)
 
 
-async def wait_until_held(host: Host, client: ChainClient, campaign: int, submission: int) -> None:
-    """Return once a quorum of a campaign's committee holds a revealed submission. There is no timeout."""
+async def wait_until_held(
+    host: Host, client: ChainClient, submission: int, find_peers: Callable[[], Mapping[str, PeerId]]
+) -> None:
+    """Return once a quorum of a campaign's committee holds a revealed submission. There is no timeout.
+
+    `find_peers` returns the peers that the members have bound, by wallet, and may block.
+    """
+    campaign = submission >> 32
     committee = client.history.find(CommitteeDrawn, job_id=campaign)[-1].committee
     asking: dict[str, asyncio.Task[bool]] = {}
     try:
         while True:
             # Each member has its own request, so that a silent one delays nobody. Members may also accept late.
-            peers = await asyncio.to_thread(committee_peers, client, campaign)
+            peers = await asyncio.to_thread(find_peers)
             weight = 0
             for member in client.history.find(Accepted, job_id=campaign, draw=committee.draw):
                 request = asking.get(member.validator)

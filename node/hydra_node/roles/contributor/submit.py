@@ -12,6 +12,7 @@ import hashlib
 import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -56,6 +57,7 @@ from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.queue import expire_overdue, has_place, reveal_deadline
 from hydra_node.protocol.campaigns.scores import InvalidScoresError
 from hydra_node.protocol.claims import claim_job, final_result, settle_bonds
+from hydra_node.protocol.jobs.registration import committee_peers
 from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import wait_for_committee
@@ -370,7 +372,8 @@ class Submitter:
         """Provide the data until a quorum holds it, or until a vote has decided without waiting for that."""
 
         async def until_held() -> None:
-            await wait_until_held(self._host, self._client, self._campaign, submission)
+            find_peers = partial(committee_peers, self._client, self._campaign)
+            await wait_until_held(self._host, self._client, submission, find_peers)
             text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
             self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
 
