@@ -146,10 +146,11 @@ class DataApi:
         """Return the conditions on which an account may submit, or the reason why it may not."""
         account, link_key = _parse(request, AdmissionQuery).addresses()
         history, campaign = self._relayer.client.history, int(request.match_info["campaign"])
+        policy = self._relayer.open_campaigns().get(campaign)
 
         def describe() -> dict[str, Any]:
             try:
-                found = find_admission(history, campaign, account, link_key)
+                found = find_admission(history, campaign, account, link_key, policy=policy)
             except HydraError as error:
                 # Whoever has used its link up has finished, and needs no remedy.
                 commits = history.find(Committed, job_id=campaign, contributor=account)
