@@ -118,3 +118,15 @@ def test_a_bad_download_leaves_nothing_and_stops_no_other(
     assert complaint in capsys.readouterr().err
     assert content_of(tmp_path) == {"good": b"good"}
     assert fetch_missing([publish(good, [b"is not fetched again"])], tmp_path) == []
+
+
+def test_spoken_digits_are_listed_with_their_words_and_speakers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fetch_data, "TAKES", 1)
+    repository = io.BytesIO()
+    with zipfile.ZipFile(repository, "w") as archive:
+        for speaker in fetch_data.SPEAKERS:
+            for digit in range(10):
+                archive.writestr(f"root/recordings/{digit}_{speaker}_0.wav", f"{speaker} says {digit}")
+    with tarfile.open(fileobj=io.BytesIO(fetch_data.spoken_digits(repository.getvalue()))) as clips:
+        assert b"\n0013.wav,three,s2\n" in clips.extractfile("metadata.csv").read()
+        assert clips.extractfile("0013.wav").read() == b"jackson says 3"

@@ -1,15 +1,18 @@
 """A tiny Whisper learns to name tones, and plain transformers gets the same words from its export."""
 
+import json
 import re
 
 import pytest
 import torch
 import transformers
 
+from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
 from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.word_error import WordErrors
+from hydra_node.roles.sponsor.jobs import training_data
 from hydra_node.roles.sponsor.jobs.evaluate.predictions import predict
 from tests.support.recordings import recording, tone
 from tests.support.training.pretrained import save_model
@@ -98,3 +101,21 @@ def test_a_model_or_language_that_does_not_fit_is_refused(workshop, base):
     for other in (save_model("gpt2", workshop.save()), "mlp"):
         with pytest.raises(HydraError, match="Whisper"):
             workshop.draft(other, speech)
+
+
+@pytest.mark.slow
+def test_a_job_on_speech_needs_no_model_and_its_card_has_the_word_error_by_group(workshop, base, monkeypatch):
+    monkeypatch.setattr(training_data, "SPEECH_MODEL", str(base))
+    root = workshop.root
+    (root / "a.json").write_text(json.dumps([spoken(workshop, text) for text in PITCHES] * 4))
+    (root / "b.json").write_text(json.dumps([spoken(workshop, "yes") | {"speaker": name} for name in ("ann", "bo")]))
+    (root / "c.json").write_text(json.dumps([{"text": "yes"}]))
+    client = Client(Config(home=root / "home"))
+    training = TrainingOptions(steps=2)
+    request = JobRequest(data=root / "a.json", test=root / "b.json", group_by=["speaker"], training=training)
+
+    client.train_locally(request, root / "out")
+    card = (root / "out/README.md").read_text(encoding="utf-8")
+    assert re.search(r"\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
+    with pytest.raises(HydraError, match="--model is required"):
+        client.plan_job(JobRequest(data=root / "c.json"), local=True)
