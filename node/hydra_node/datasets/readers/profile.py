@@ -12,7 +12,7 @@ from hydra_node.datasets import dates, images
 from hydra_node.datasets.columns import DateOrder, Kind
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import conversations
-from hydra_node.datasets.readers.recordings import Recording
+from hydra_node.datasets.readers.tool_layouts import Recording
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, is_list, list_length, parse, to_image, to_text
 
 MAX_CATEGORIES = 1000

@@ -18,7 +18,7 @@ import pyarrow.parquet as pq
 from hydra_node.datasets import audio, images
 from hydra_node.datasets.columns import MAX_COLUMNS, MAX_ROW_BYTES, abbreviate
 from hydra_node.datasets.errors import InvalidDataError, MissingSplitError, no_effect
-from hydra_node.datasets.readers import ReadOptions, Report, excel, formats, recordings
+from hydra_node.datasets.readers import ReadOptions, Report, excel, formats, tool_layouts
 from hydra_node.datasets.readers.archives import ARCHIVES, Extractor, format_of, reading
 from hydra_node.datasets.readers.formats import TABLES, File, Records, SourceContext
 from hydra_node.datasets.readers.frames import Frame, read_split
@@ -220,14 +220,14 @@ class Source:
         self._kind = max(groups, key=lambda kind: len(groups[kind]))
         metadata = [path for path in groups["table"] if _METADATA.match(path.name)]
         media = groups["image"]
-        sounds = [path for path in paths if recordings.is_file_name(path.name)]
+        sounds = [path for path in paths if tool_layouts.names_recording(path.name)]
         # A phone may store a video beside each photo, and a few stray recordings do not make a folder one of speech.
         is_speech = len(sounds) > len(media) and 3 * len(sounds) > len(groups["text"])
         if is_speech and groups["table"]:
             self._kind = "table"
             self._media = "recordings"
             media = sounds
-            groups["table"] = recordings.choose_tables(self._root, groups["table"], split)
+            groups["table"] = tool_layouts.speech_tables(self._root, groups["table"], split)
         elif is_speech and not media:
             raise InvalidDataError(
                 f"{self.name} has recordings, but no table of the speech in them",
@@ -284,16 +284,16 @@ class Source:
 
     def _with_recordings(self, record: dict[str, Any], table: Path, where: str) -> dict[str, Any]:
         """Return a record in which sound, or a path to it that is relative to `table`, has become a `Recording`."""
-        if embedded := recordings.find_embedded(record):
+        if embedded := tool_layouts.embedded_recordings(record):
             return record | embedded  # any path beside it is one on its author's machine
         for column, cell in list(record.items()):
-            if column in self._plain_columns or not recordings.is_file_name(cell):
+            if column in self._plain_columns or not tool_layouts.names_recording(cell):
                 continue
-            path = self._find_file(cell, table.parent, table.parent / recordings.CLIPS_FOLDER)
+            path = self._find_file(cell, table.parent, table.parent / tool_layouts.CLIPS_FOLDER)
             if path:
-                record[column] = recordings.Recording(partial(audio.decode, _read_bytes(path)), cell)
-                if column in _AUDIO_PATH_COLUMNS and recordings.COLUMN not in record:
-                    record[recordings.COLUMN] = record.pop(column)
+                record[column] = tool_layouts.Recording(partial(audio.decode, _read_bytes(path)), cell)
+                if column in _AUDIO_PATH_COLUMNS and tool_layouts.AUDIO_COLUMN not in record:
+                    record[tool_layouts.AUDIO_COLUMN] = record.pop(column)
                 if not path.resolve().is_relative_to(self._root):
                     self.context.report(f"reading linked audio from outside the folder, in {path.resolve().parent}")
             elif column in _AUDIO_PATH_COLUMNS:

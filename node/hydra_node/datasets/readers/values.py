@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from hydra_node.datasets import audio, dates, unicode
 from hydra_node.datasets.columns import Column, DateOrder, abbreviate
 from hydra_node.datasets.readers.conversations import to_messages, to_tools
-from hydra_node.datasets.readers.recordings import Recording
+from hydra_node.datasets.readers.tool_layouts import Recording
 
 SINGLE_KINDS = ("category", "number", "text")
 """The kinds of columns whose cells hold one name or number."""

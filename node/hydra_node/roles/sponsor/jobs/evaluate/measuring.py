@@ -17,7 +17,6 @@ from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models import saving
 from hydra_node.models.options import InvalidRequestError
 from hydra_node.models.recipe import ModuleRecipe
-from hydra_node.models.word_error import WordErrors
 from hydra_node.roles.sponsor.jobs import trained_model
 from hydra_node.roles.sponsor.jobs.evaluate import groups, statistics, wanted
 from hydra_node.roles.sponsor.jobs.evaluate.groups import Members
@@ -25,6 +24,7 @@ from hydra_node.roles.sponsor.jobs.evaluate.holdout import HoldoutRows, open_hol
 from hydra_node.roles.sponsor.jobs.evaluate.predictions import KnownRecipe, Prediction, metric_of, predict
 from hydra_node.roles.sponsor.jobs.evaluate.records import Holdout
 from hydra_node.roles.sponsor.jobs.evaluate.results import MIN_ROWS, Metric, Outcome
+from hydra_node.roles.sponsor.jobs.evaluate.word_error import WordErrors
 from hydra_node.roles.sponsor.jobs.trained_model import TrainedModel
 from hydra_node.system import filesystem
 

@@ -17,8 +17,8 @@ from hydra_node.models import builtin
 from hydra_node.models.exported.weights import read_network
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import NetworkRecipe, Task, TransformersRecipe
-from hydra_node.models.word_error import WordErrors, count_errors
 from hydra_node.roles.sponsor.jobs.evaluate.results import Metric
+from hydra_node.roles.sponsor.jobs.evaluate.word_error import WordErrors, count_errors
 
 _BATCH_ROWS = 64
 _TYPES = {"int32": torch.int64, "float32": torch.float32}
