@@ -46,7 +46,7 @@ Takes = dict[tuple[str, str], list[Path]]
 def prepare_files(folder: Path) -> Takes:
     """Write the files that the tutorial asks for, and return all recordings."""
     with tarfile.open(require_data(SPOKEN_DIGITS)) as archive:
-        archive.extractall(folder / "all", filter="data")
+        archive.extractall(folder / "all")
     takes: Takes = defaultdict(list)
     for row in csv.DictReader((folder / "all" / "metadata.csv").read_text().splitlines()):
         takes[row["speaker"], row["text"]].append(folder / "all" / row["file_name"])
