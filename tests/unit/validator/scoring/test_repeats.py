@@ -3,6 +3,7 @@
 import json
 import random
 from collections.abc import Callable
+from itertools import compress
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Any
@@ -65,7 +66,10 @@ def test_ordinary_people_stay_as_the_dataset_grows(score: Score, reference_size:
 
 @pytest.mark.parametrize("standing", [Standing.STRANGER, Standing.INVITED])
 def test_a_submission_of_copies_adds_nothing(score: Score, standing: Standing) -> None:
-    _, *copies = score(people(40, 1), people(40, 1), REFERENCE[:50], standing=standing)
+    lot = people(40, 1)
+    (first,) = score(lot, standing=standing)
+    kept = list(compress(lot, first.accepted))  # a rejected row is not in the dataset, so it would be judged anew
+    _, *copies = score(lot, kept, REFERENCE[:50], standing=standing)
     assert not any(any(entry.accepted) for entry in copies)
 
 
