@@ -98,3 +98,33 @@ async def test_a_failed_poll_is_raised_and_repeated_without_an_idle_interval() -
         with pytest.raises(RpcUnavailableError):
             await updates.next(Urgency.IDLE)
         assert await updates.next(Urgency.IDLE)
+
+
+async def test_a_task_sees_its_own_transaction_although_an_older_poll_is_under_way() -> None:
+    """A trainer that missed its own join would conclude that the job has no work for it."""
+    chain: list[str] = []
+    store: list[str] = []
+    has_read, may_end = threading.Semaphore(0), threading.Semaphore(0)
+
+    def poll() -> None:
+        answer = chain.copy()
+        has_read.release()
+        assert may_end.acquire(timeout=30)
+        store[:] = answer
+
+    async def transact_and_read() -> list[str]:
+        chain.append("joined")
+        poller.wake()
+        asyncio.get_running_loop().call_soon(may_end.release)  # once this task waits
+        await poller.subscribe().next(Urgency.WORKING)
+        return store.copy()
+
+    poller = Poller(poll, Intervals(NEVER, NEVER))
+    async with asyncio.timeout(30):
+        bystander = poller.subscribe()
+        older = asyncio.create_task(bystander.next(Urgency.IDLE))
+        await asyncio.to_thread(has_read.acquire)
+        seen = asyncio.create_task(transact_and_read())
+        await older
+        may_end.release()
+        assert await seen == ["joined"]

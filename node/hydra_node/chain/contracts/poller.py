@@ -78,6 +78,18 @@ class _Poll:
     error: Exception | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class _Demand:
+    """What a waiter asks for: a poll that began after the monotonic time of the last transaction that it knows of."""
+
+    urgency: Urgency
+    after: float
+
+    def is_met_by(self, poll: _Poll) -> bool:
+        # A poll that was already under way lacks the waiter's own transaction, which would seem not to have happened.
+        return poll.began > self.after or poll.error is not None
+
+
 class Poller:
     """Calls `poll` in a thread of its own, so that no other work can delay it. Thread-safe, and for any event loop.
 
@@ -92,7 +104,7 @@ class Poller:
         self._intervals = intervals
         self._last = _Poll()
         self._woken_at = -math.inf
-        self._waiters: dict[Future[_Poll], Urgency] = {}
+        self._waiters: dict[Future[_Poll], _Demand] = {}
         self._is_running = False
 
     def subscribe(self) -> "Subscription":
@@ -111,7 +123,7 @@ class Poller:
         with self._changed:
             if self._last is not seen and self._seconds_until_due(urgency) > 0:
                 return self._last
-            self._waiters[waiter] = urgency
+            self._waiters[waiter] = _Demand(urgency, after=self._woken_at)
             self._changed.notify()
             if not self._is_running:
                 # A daemon, because a request waits for as long as an outage lasts.
@@ -141,8 +153,10 @@ class Poller:
                 finished = _Poll(began, time.monotonic(), error)
             with self._changed:
                 self._last = finished
-                waiters, self._waiters = self._waiters, {}
-            for waiter in waiters:
+                served = [waiter for waiter, demand in self._waiters.items() if demand.is_met_by(finished)]
+                for waiter in served:
+                    del self._waiters[waiter]
+            for waiter in served:
                 if waiter.set_running_or_notify_cancel():
                     waiter.set_result(finished)
 
@@ -150,7 +164,7 @@ class Poller:
         """Return True once a waiter needs a poll, or False if none is left and the thread must end."""
         with self._changed:
             while self._waiters:
-                seconds = min(map(self._seconds_until_due, self._waiters.values()))
+                seconds = min(self._seconds_until_due(demand.urgency) for demand in self._waiters.values())
                 if seconds <= 0:
                     return True
                 self._changed.wait(seconds)

@@ -12,13 +12,14 @@ from collections.abc import AsyncIterator, Callable
 from functools import partial
 
 from hydra_node.chain.abi.reverts import TokenRefusedError
-from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned
+from hydra_node.chain.bindings.events import ResultProposed, RoundOpened, RoundSettled, TrainerBanned, TrainerJoined
 from hydra_node.chain.contracts import lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import display_name
 from hydra_node.chain.enums import Kind
 from hydra_node.chain.rewards import RewardTree, claim
 from hydra_node.chain.rpc.clock import format_timestamp
+from hydra_node.chain.rpc.errors import RpcUnavailableError
 from hydra_node.compute.spec import job_title
 from hydra_node.errors import HydraError
 from hydra_node.events import Deadline, Done, Joined, Listener, Notice, PaySettled, TokensMoved, Topic
@@ -285,6 +286,10 @@ class Trainer:
             if added:
                 self._report(TokensMoved(f"staked {client.currency.format(added)}", Topic.STAKED, added))
         await asyncio.to_thread(registration.join, client, self._host.identity, self._job_id)
+        # A trainer that is missing from the enrollment stops working for good, so a lagging endpoint is waited out.
+        await asyncio.to_thread(client.history.refresh)
+        if not client.history.find(TrainerJoined, job_id=self._job_id, trainer=client.address):
+            raise RpcUnavailableError(f"the endpoint does not show yet that this wallet has joined {name}")
         rate = self.job.terms.rate_per_sample
         self._report(Joined(text, steps=spec.steps, local_steps=spec.inner_steps, rate_wei=rate))
 

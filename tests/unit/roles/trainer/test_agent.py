@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from hydra_node.chain.bindings.structs import TrainingTerms
-from hydra_node.chain.rpc.errors import WrongChainError
+from hydra_node.chain.rpc.errors import RpcUnavailableError, WrongChainError
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.jobs import pace
 from hydra_node.roles.trainer import agent
@@ -225,3 +225,20 @@ def test_a_night_of_sleep_is_no_stall(monkeypatch: pytest.MonkeyPatch, tmp_path:
 
     with asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
         runner.run(sleep_while_training())
+
+
+async def test_a_join_is_repeated_until_a_lagging_endpoint_shows_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    join = Trainer._join
+    events = asyncio.Queue[tuple[str, str]]()
+    trainer = make_trainer(monkeypatch, TrainerOptions(tmp_path), events)
+    monkeypatch.setattr("hydra_node.roles.trainer.agent.lifecycle.job_state", MagicMock())
+    monkeypatch.setattr(agent, "registration", MagicMock())
+    monkeypatch.setattr(trainer._client.history, "find", MagicMock(side_effect=[[], ["joined"]]))
+
+    with pytest.raises(RpcUnavailableError):
+        await join(trainer)
+    assert events.empty()
+    await join(trainer)
+    assert events.get_nowait()[0] == "joined"
