@@ -48,7 +48,7 @@ def write_recordings(folder: Path) -> Path:
 
 
 def deliver(
-    source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False
+    source: Path, *submissions: str, campaign: int = 1, sponsor: str = "0xMe", sealed: bool = False, **fields: Any
 ) -> Delivery:
     """Deal the items of `source` to `submissions`, which mark each as accepted (.), unchecked (?) or rejected (x)."""
     with open_table(source, ReadOptions(), lambda _: None) as table:
@@ -70,7 +70,7 @@ def deliver(
         verdicts = {"buckets": bytes(mark != "x" for mark in marks), "reasons": bytes(map(_MARKS.index, marks))}
         owner = {"id": campaign << 32 | number, "contributor": "0x" + str(number) * 40}
         scored.append({**owner, **verdicts, "fault": "", "amount": str(len(accepted))})
-    manifest = Manifest(columns=view.columns, license="", rule="", entries=tuple(entries))
+    manifest = Manifest(columns=view.columns, license="", rule="", entries=tuple(entries), **fields)
     scores = {"rule": "", "reasons": _REASONS, "submissions": scored}
     return Delivery(campaign, sponsor, str(folder), _put(store, manifest.to_node()), _put(store, scores))
 

@@ -88,6 +88,7 @@ class Manifest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     reference: Reference | None = None
     groups: tuple[tuple[int, int, int, int], ...] = ()
     wanted: tuple[str, ...] = ()
+    prompted: tuple[str, ...] = ()  # the columns that the sponsor supplied as prompts
 
     def __len__(self) -> int:
         """Return the number of accepted items."""

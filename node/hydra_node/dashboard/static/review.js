@@ -150,7 +150,7 @@ export class ReviewPage {
       submission.was_invited && tag("invited", "good"),
       submission.invite_next && tag("will be invited", "good"),
       submission.unchecked > 0 && tag(`${count(submission.unchecked)} unchecked`),
-      submission.comparison !== "" && h("span", { class: "quiet" }, submission.comparison),
+      submission.comparison !== "" && tag(submission.comparison),
       submission.reasons !== "" && h("span", { class: "quiet" }, submission.reasons),
     );
   }

@@ -88,3 +88,10 @@ def answers(wording: str, region: str = "north"):
 )
 def test_answers_to_the_same_prompt(known, lots, expected) -> None:
     assert marked(QUESTIONS, answers("Room {}")[:known], lots, prompted=["q"]) == expected
+
+
+def test_nobody_is_marked_where_labels_are_a_matter_of_taste() -> None:
+    columns = (Column("film", "number"), Column("stars", "category", "label", tuple("12345678")))
+    ratings = np.random.default_rng(0).integers(1, 9, size=(3, 200))
+    reference, *lots = ([{"film": float(n), "stars": str(stars)} for n, stars in enumerate(own)] for own in ratings)
+    assert marked(columns, reference, lots, prompted=["film"]) == {}

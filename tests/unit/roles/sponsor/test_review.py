@@ -166,6 +166,13 @@ async def test_a_table_is_checked_for_personal_data_without_a_model(tmp_path: Pa
     assert kept(delivery, ledger) == {1: (0,)}
 
 
+async def test_the_sponsors_own_prompts_are_not_screened(tmp_path: Path, ledger: ReviewStore) -> None:
+    rows = [{"text": text, "label": number % 2} for number, text in enumerate(TEXTS)]
+    delivery = deliver(write_rows(tmp_path / "rows.jsonl", rows), "...", prompted=("text",))
+    await screen(delivery, ledger, str(tmp_path))
+    assert kept(delivery, ledger) == {1: (0, 1, 2)}
+
+
 def test_long_texts_are_read_in_full(model: str) -> None:
     hateful = [f"{'word ' * length}{HATEFUL}" for length in (*range(30, 90), 2000)]
     flags = Moderator.load(model, print).flag(["", "word " * 2000, *hateful])

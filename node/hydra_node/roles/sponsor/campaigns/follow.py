@@ -216,5 +216,6 @@ def _manifest(client: ChainClient, host: Host, campaign: int, policy: CampaignPo
         rule=scores.rule,
         entries=entries,
         groups=scores.groups,
+        prompted=policy.prompts.columns if policy.prompts else (),
         wanted=tuple(f"{want} +{want.extra_percent}%"[:MAX_GROUP_NAME] for want in policy.wants),
     )

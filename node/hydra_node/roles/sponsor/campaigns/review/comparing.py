@@ -54,8 +54,7 @@ def compare_delivery(ipfs: IpfsClient, policy: CampaignPolicy, delivery: Deliver
     if _has_comparable_labels(policy.view) and (encoder := policy.models.get("encoder")):
         files["encoder"] = {name: ipfs.cat(Cid.parse(cid), encoder.size) for name, cid in encoder.files.items()}
     require_trusted(files)
-    prompted = policy.prompts.columns if policy.prompts else ()
-    return compare(policy.view, reference, bought, Models.load(files, policy.view.modality), prompted)
+    return compare(policy.view, reference, bought, Models.load(files, policy.view.modality), delivery.manifest.prompted)
 
 
 def compare(
@@ -84,7 +83,8 @@ def compare(
         answers = _answers(view, entries, _numbered(_answer(view, answered, item) for item in found))
         cells = (items.split(view.columns, item) for item in found)
         prompts = _numbered(tuple(each[name] for name in prompted) for each in cells)
-        outcome = contradictions.compare_answers(answers, prompts, are_classes=answered == [view.class_column])
+        classes = view.classes if answered == [view.class_column] else None
+        outcome = contradictions.compare_answers(answers, prompts, classes=classes)
         first = dict(reversed(list(zip(zip(prompts, answers.values, strict=True), entries, strict=True))))
         notes = [_point_to(first.get(key)) for key in zip(prompts, outcome.expected, strict=True)]
         results.append(_summarize(entries, answers, outcome, notes))

@@ -24,8 +24,8 @@ REFERENCE = 0
 NOT_COMPARED = -1
 _SIGNIFICANCE = 0.002
 _MARGIN = 0.15  # by which an honest contributor's share of contradictions may exceed the witnesses'
-_MAX_USUAL_RATE = 0.5
-_USUAL_DISTANCE_QUANTILE = 0.9
+_MAJORITY = 0.5
+_FAR_SHARE = 0.1  # of the witnesses lie beyond the distance up to which items are compared
 _FEW_EXAMPLES = 10  # with fewer examples, a class or a group is thin
 _EXTREME_SHARE = 0.02
 _BEST_AGREEING_SHARE = 0.25
@@ -99,12 +99,12 @@ def compare_labels(answers: LabeledItems, features: NDArray[Any]) -> Contradicti
     return Contradictions(expected, of_reference, suspects)
 
 
-def compare_answers(answers: LabeledItems, prompts: Numbers, *, are_classes: bool) -> Contradictions:
+def compare_answers(answers: LabeledItems, prompts: Numbers, *, classes: int | None) -> Contradictions:
     """Compare each answer with those that others of its group gave to the same one of the `prompts` (n,).
 
     The reference's answer decides, and otherwise the most common one. In a tie, nobody is contradicted by a majority,
-    but two people who alone answered a prompt contradict each other. Unless the answers `are_classes`, it may be
-    usual that all of them differ.
+    but two people who alone answered a prompt contradict each other. Honest people do no worse than a guess among the
+    number of `classes`, which is None for free answers.
     """
     by_prompt = defaultdict(list)
     for index, key in enumerate(np.column_stack([prompts, answers.groups])):
@@ -133,7 +133,7 @@ def compare_answers(answers: LabeledItems, prompts: Numbers, *, are_classes: boo
     for given_by_one in _each(answers.contributors, compared):
         rates[given_by_one] = differs[given_by_one].mean()
     usual = float(np.quantile(rates[compared], _BEST_AGREEING_SHARE)) if compared.any() else 0
-    testimony.usual_rate[:] = min(usual, _MAX_USUAL_RATE) if are_classes else usual
+    testimony.usual_rate[:] = min(usual, 1 - 1 / classes) if classes else usual
     by_reference = testimony._replace(expected=np.where(is_settled, testimony.expected, NOT_COMPARED))
     of_reference = _standing_out(answers, by_reference)
     return Contradictions(testimony.expected, of_reference, _standing_out(answers, testimony) & ~of_reference)
@@ -167,15 +167,18 @@ def _testify(answers: LabeledItems, features: NDArray[Any], witnesses: Mask, jud
         guesses[held], distances[held] = _classify(features[rest], labels[rest], features[known[held]])
     errors = np.bincount(labels[known], guesses != labels[known], minlength=labels.max() + 1)
     counts = np.bincount(labels[known], minlength=len(errors))
-    usual_rates = np.minimum((errors + 1) / (counts + 2), _MAX_USUAL_RATE)
+    usual_rates = (errors + 1) / (counts + 2)
+    # Holding out one of two or three examples makes their class look harder than it is.
+    is_thin = counts < _FEW_EXAMPLES
+    usual_rates[is_thin] = np.minimum(usual_rates[is_thin], max(_MAJORITY, errors.sum() / counts.sum()))
 
     expected, distance = _classify(features[known], labels[known], features[judged])
-    is_familiar = distance <= np.quantile(distances, _USUAL_DISTANCE_QUANTILE)
-    is_familiar &= counts[labels[judged]] > 0
+    is_far = distance > np.quantile(distances, 1 - _FAR_SHARE)
+    is_familiar = ~is_far & (counts[labels[judged]] > 0)
     # A few examples do not show all of a thin class, so many of its honest items are taken for a common one.
     # Only an item that is typical of that common class counts as contradicted.
-    claims_thin_class = counts[labels[judged]] < _FEW_EXAMPLES
-    for common in np.flatnonzero(counts >= _FEW_EXAMPLES):
+    claims_thin_class = is_thin[labels[judged]]
+    for common in np.flatnonzero(~is_thin):
         typical = np.median(distances[labels[known] == common])
         is_familiar &= ~(claims_thin_class & (expected == common) & (distance > typical))
     if answers.is_table:
@@ -184,7 +187,14 @@ def _testify(answers: LabeledItems, features: NDArray[Any], witnesses: Mask, jud
         lowest, highest = np.sort(features[known], axis=0)[[extremes, -1 - extremes]]
         is_familiar &= ((lowest <= features[judged]) & (features[judged] <= highest)).all(axis=1)
     into.expected[judged] = np.where(is_familiar, expected, NOT_COMPARED)
-    into.usual_rate[judged] = usual_rates[labels[judged]]
+
+    # A contributor with many far items comes from elsewhere, and then the witnesses err even on its near ones, such
+    # as a photo with the background of another class. It takes a majority of contradictions to mark it.
+    rates = usual_rates[labels[judged]]
+    for own in _each(answers.contributors[judged], np.ones_like(is_far)):
+        if is_far[own].mean() > 2 * _FAR_SHARE:
+            rates[own] = np.maximum(rates[own], _MAJORITY - _MARGIN)
+    into.usual_rate[judged] = rates
 
 
 def _classify(known: NDArray[Any], labels: Numbers, unknown: NDArray[Any]) -> tuple[Numbers, NDArray[np.float64]]:

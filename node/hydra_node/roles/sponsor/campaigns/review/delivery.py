@@ -57,9 +57,14 @@ class Delivery:
     def columns(self) -> tuple[Column, ...]:
         return self.manifest.columns
 
+    @cached_property
+    def contributed_columns(self) -> list[Column]:
+        """The columns to screen. The sponsor knows what its own prompts say."""
+        return [column for column in self.columns if column.name not in self.manifest.prompted]
+
     @property
     def has_texts(self) -> bool:
-        return any(column.kind in ("text", "words", "messages") for column in self.columns)
+        return any(column.kind in ("text", "words", "messages") for column in self.contributed_columns)
 
     def read(self, submission: int) -> dict[int, Item]:
         """Return a submission's items by index. Rejected ones are missing if it is sealed or wholly rejected."""
@@ -90,7 +95,7 @@ class Delivery:
 
     def texts(self, item: Item) -> list[str]:
         """Return all that a contributor has written into an accepted item: texts, messages and categories."""
-        return written_texts(self.columns, items.parse(self.columns, item))
+        return written_texts(self.contributed_columns, items.parse(self.columns, item))
 
     @cached_property
     def _store(self) -> BlockStore:
