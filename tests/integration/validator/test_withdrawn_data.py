@@ -10,6 +10,8 @@ import pytest
 
 from hydra_node import CampaignRequest, Client, Config, JobRequest, Submission, TrainingOptions
 from hydra_node.p2p.host import Host
+from hydra_node.protocol.campaigns.documents import download_policy, policy_source
+from hydra_node.roles.participant.datasets import with_peers
 from hydra_node.session.node import WalletNode
 from tests.support.reviews import write_rows
 from tests.support.validator.validators import World, running_world
@@ -44,10 +46,13 @@ def use_and_withdraw(config: Config, flipped: Submission, folder: Path) -> None:
     paid = JobRequest(model="mlp", data="campaign:1", training=training, reward=500)
     following = CampaignRequest(reference="campaign:1", reward=100, window=900)
     job, campaign = sponsor.create_job(paid), sponsor.create_campaign(following)
-    assert campaign.status().policy.reference_lineage.license_name == LICENSE
+    sponsor.session.signer.history.refresh()
+    source = policy_source(sponsor.session.signer.history, campaign.number)
+    policy = with_peers(sponsor.session, lambda ipfs: download_policy(ipfs, *source))
+    assert policy.reference_lineage.license_name == LICENSE
 
     flipped.cancel()
-    for number, data in enumerate([sponsor.campaign(1), before, copy]):
+    for number, data in enumerate([sponsor.dataset("campaign:1"), before, copy]):
         assert data.export(folder / f"after-{number}") == left
     assert sponsor.create_job(paid).number == job.number
     assert any(f"job {job.number} keeps what was withdrawn" in line for line in told)
@@ -93,10 +98,14 @@ async def test_later_jobs_and_exports_lack_withdrawn_rows(world: World, monkeypa
     )
     async with Host.start(world.folder / "peer") as host:
         async with world.time_warp(contributors=2):
-            await world.validator("validator", str(host.address)).wait_for("staked")
+            validator = world.validator("validator", str(host.address))
+            await validator.wait_for("staked")
             campaign = await asyncio.to_thread(Client(config_of("sponsor")).create_campaign, request)
             _, flipped = await asyncio.gather(
                 asyncio.to_thread(submit, "ada", 40), asyncio.to_thread(submit, "eve", 41)
             )
             await asyncio.to_thread(campaign.wait)
+        # The later job and campaign only need to be open, so nobody waits for a committee.
+        validator.kill()
+        monkeypatch.setattr("hydra_node.roles.sponsor.escrow.validator_stake", lambda _: 0)
         await asyncio.to_thread(use_and_withdraw, config_of("sponsor"), flipped, world.folder)

@@ -170,7 +170,7 @@ def _summarize(
             contradicts = Contradicted.REFERENCE
         elif outcome.of_others[own].any():
             contradicts = Contradicted.OTHERS
-        by_index = {entries[row].position: notes[row] for row in differing}
+        by_index = {entries[row].position: notes[row] for row in differing.tolist()}
         results[number] = SubmissionComparison(int(compared.sum()), by_index, contradicts)
     return results
 
