@@ -117,5 +117,5 @@ def test_a_job_on_speech_needs_no_model_and_its_card_has_the_word_error_by_group
     client.train_locally(request, root / "out")
     card = (root / "out/README.md").read_text(encoding="utf-8")
     assert re.search(r"\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
-    with pytest.raises(HydraError, match="--model is required"):
+    with pytest.raises(HydraError, match="is required, except for speech"):
         client.plan_job(JobRequest(data=root / "c.json"), local=True)
