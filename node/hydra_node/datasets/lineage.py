@@ -5,7 +5,7 @@ how a withdrawn submission is still found in a copy, in a combined dataset or in
 """
 
 from collections.abc import Container, Iterable, Iterator
-from itertools import groupby, repeat
+from itertools import accumulate, groupby, repeat
 from typing import Annotated, Self
 
 import msgspec
@@ -75,6 +75,11 @@ class Lineage(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for span in self.spans:
             yield from repeat(span.origin, span.rows)
         yield from repeat(None)
+
+    def origin_of(self, row: int) -> RowOrigin | None:
+        """Return the origin of the row with this index."""
+        ends = accumulate(span.rows for span in self.spans)
+        return next((span.origin for span, end in zip(self.spans, ends, strict=True) if row < end), None)
 
     def count(self, origins: Container[RowOrigin]) -> int:
         """Return how many rows have one of these origins."""

@@ -65,6 +65,14 @@ class Keys(msgspec.Struct, frozen=True, omit_defaults=True):
         except KeyError:
             raise KeyMissingError(f"missing key for item {index}", remedy="ask a key holder for access") from None
 
+    def blind(self, digest: bytes) -> bytes:
+        """Return what may be published in place of a digest of the payload's items. It needs the `master` key.
+
+        A vote, a label or a short form has so few possible values that anybody could try them all against the digest.
+        """
+        assert self.master
+        return HKDFExpand(SHA256(), KEY_BYTES, b"hydra-digest" + digest).derive(self.master)
+
     def only(self, indices: Iterable[int]) -> "Keys":
         """Return keys that decrypt only the given items. Raises KeyMissingError."""
         return Keys(items={index: self.of(index) for index in indices})

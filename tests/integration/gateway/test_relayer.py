@@ -24,6 +24,7 @@ from hydra_node.protocol.campaigns.policy import FEE_ITEMS
 from hydra_node.roles.contributor.admission import revoke_authorization
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.sponsor.campaigns.create import MIN_DEFAULT_ITEMS
+from hydra_node.roles.sponsor.campaigns.inviting import invite
 from tests.support.browser import sponsored
 from tests.support.chain.committee import form_committee, skip_time
 from tests.support.items import raw_item
@@ -133,6 +134,22 @@ async def test_a_revoked_submission_is_erased_and_may_be_sent_again(scene: Scene
         await asyncio.to_thread(accept, relayer, scene.draft(relayer, 1), 1)
 
 
+async def test_withdrawing_does_not_renew_an_invitation_without_end(scene: Scene) -> None:
+    await asyncio.to_thread(invite, scene.world.client("sponsor"), scene.campaign, [phone(1).address], 12)
+    async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
+        await scene.opened(relayer)
+        for _ in range(2):
+            draft = scene.draft(relayer, 1)
+            sent = draft.submission
+            await asyncio.to_thread(accept, relayer, draft, 1)
+            await eventually(partial(scene.client.history.find, Committed, commitment=sent.commitment), "the commit")
+            signature = phone(1).sign_typed_data(revoke_authorization(scene.client, scene.campaign, sent.commitment))
+            await asyncio.to_thread(relayer.revoke, scene.campaign, sent.account, sent.commitment, signature)
+        with pytest.raises(RelayRefusedError, match="no more fees"):
+            scene.draft(relayer, 1)
+        scene.draft(relayer, 2)
+
+
 async def test_fees_are_not_paid_with_the_browsers_money(scene: Scene) -> None:
     balance = scene.client.token.balance_of(scene.client.address)
     async with Relayer(scene.host, scene.client, AMPLE, owed=lambda: balance).running() as relayer:
@@ -153,6 +170,7 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
     async with Relayer(scene.host, scene.client, AMPLE).running() as relayer:
         await scene.opened(relayer)
         first, second, pins = scene.draft(relayer, 1), scene.draft(relayer, 1, data=2), scene.host.store.pins()
+        again = scene.draft(relayer, 1)
         with pytest.raises(RelayRefusedError, match="signature is not"):
             accept(relayer, first, signer=2)
         with pytest.raises(RelayRefusedError, match="permit"):
@@ -162,7 +180,8 @@ async def test_refusals_and_a_front_run_commitment(scene: Scene) -> None:
     with pytest.raises(RelayRefusedError, match="still being sent"):
         accept(relayer, second, signer=1)
     with pytest.raises(RelayRefusedError, match="already been submitted"):
-        scene.draft(relayer, 2, data=1)
+        accept(relayer, again, signer=1)
+    scene.draft(relayer, 2, data=1)  # another person may give the same answers
 
     stored = relayer.submissions[first.submission.id]
     commit_for(scene.world.client("sponsor"), scene.campaign, stored.account, stored.lot, stored.signature)

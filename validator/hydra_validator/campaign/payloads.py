@@ -42,7 +42,7 @@ TOO_LARGE = "payload-too-large"
 ROOT_DIFFERS = "items-root-differs"
 COUNT_DIFFERS = "item-count-differs"
 TOO_MANY = "too-many-items"
-REVOKED_COPY = "copy-of-a-revoked-submission"
+SEALED_COPY = "copy-of-a-sealed-submission"
 
 DECODING_SECONDS = 120.0  # the largest payload takes a few
 _TURN_SECONDS = 10.0
@@ -61,7 +61,7 @@ class Reveal:
     item_count: int
     cid: str
     invitation: InvitedPlace | None = None
-    copies_revoked: bool = False  # whether it names the payload that an earlier contributor has revoked
+    repeats_another: bool = False  # whether another contributor has committed to the same payload before
 
     @property
     def standing(self) -> Standing:
@@ -81,12 +81,11 @@ def reveals_of(history: EventStore, job_id: int) -> list[Reveal]:
         original = originals.setdefault((event.cid, event.items_root), event)
         if event.submission_id in revoked:
             continue
-        # Anybody can repeat a reveal, even of sealed data, and would inherit its pay once the original is revoked.
-        copies_revoked = original.submission_id in revoked and original.contributor != event.contributor
+        repeats_another = original.contributor != event.contributor
         used = invited.get(event.submission_id)
         place = InvitedPlace(used.invitation.lower(), used.max_items) if used else None
         payload = (event.items_root, event.item_count, event.cid)
-        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, copies_revoked))
+        reveals.append(Reveal(event.submission_id, event.contributor.lower(), *payload, place, repeats_another))
     return reveals
 
 
@@ -221,8 +220,10 @@ class Payloads:
         policy = self._policy
         if reveal.item_count > policy.max_items:
             return TOO_MANY
-        if reveal.copies_revoked:
-            return REVOKED_COPY
+        # Anybody can repeat a reveal unread. A sponsor that did so under its own invitation would pay itself for the
+        # keys of unpaid items. Public payloads are left to the scorer, since two people's answers can be equal.
+        if policy.sealed and reveal.repeats_another:
+            return SEALED_COPY
         try:
             # Key holders find a payload's submissions by the canonical spelling of its CID.
             return "" if str(Cid.parse(reveal.cid)) == reveal.cid else MALFORMED

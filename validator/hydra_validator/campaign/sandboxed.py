@@ -7,7 +7,7 @@ breaks the scorer thus costs only its own contributor.
 import hashlib
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from types import MappingProxyType
 from typing import Any, NamedTuple, Self
@@ -179,7 +179,8 @@ def check_boxes(packed: bytes, max_items: int) -> None:
 def inspect(packed: bytes, max_items: int, keys: sealing.Keys | None) -> PayloadContents:
     """Decode a payload, with `keys` if it is sealed. Raises MalformedSubmissionError or WrongKeyError."""
     found = _unpack(packed, max_items, keys)
-    return PayloadContents(len(found), merkle.root([items.item_hash(item) for item in found]))
+    root = merkle.root([items.item_hash(item) for item in found])
+    return PayloadContents(len(found), keys.blind(root) if keys else root)
 
 
 def count_reference(policy: CampaignPolicy) -> int:
@@ -214,7 +215,12 @@ def score(policy: CampaignPolicy, stored: list[StoredSubmission], seed: int, clu
     with PipedClient() as ipfs:
         submissions = [_load(ipfs, policy, each) for each in stored]
         models, reference, prompts = load_models(ipfs, policy), load_reference(ipfs, policy), load_prompts(ipfs, policy)
-        return _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
+        scored = _score(policy, models, reference, submissions, seed, prompts=prompts, cluster=cluster)
+    publishable = [
+        replace(entry, matrix=each.keys.blind(entry.matrix)) if each.keys else entry
+        for entry, each in zip(scored.submissions, stored, strict=True)
+    ]
+    return replace(scored, submissions=tuple(publishable))
 
 
 def load_reference(ipfs: IpfsClient, policy: CampaignPolicy) -> tuple[items.Item, ...]:

@@ -11,12 +11,16 @@ they do for a truth that the reference lacks, and do not for a slip.
 """
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import Self
 
 import numpy as np
 
+from hydra_node.datasets.columns import with_role
+from hydra_node.datasets.items import Item
+from hydra_node.protocol.campaigns.view import RowView
 from hydra_validator.scoring.evidence import percentile, rate, select_junk
 from hydra_validator.scoring.linalg import invert, multiply
 from hydra_validator.scoring.neighbors import squared_distances, typical_distance
@@ -32,6 +36,7 @@ _CLASS_PRIOR = 10  # the weight of all classes in the error rate of one, in item
 _MISHEARD_ALONE, _MISHEARD_TOGETHER = 0.35, 0.1
 """The further share of a new voice's transcripts that may be unsupported, without and with its other takes."""
 _VOUCHING_TAKES = 3
+_ABSURD_WIDTHS = 100  # of the reference's range; prices and incomes have long tails
 
 
 class LabelVerdict(IntEnum):
@@ -212,6 +217,31 @@ class TranscriptChecker(LabelChecker):
             junk = select_junk(assessment.doubt, assessment.rank >= self._shortlist, honest_rate, junk_rate)
             verdicts[junk & (assessment.rank > 0)] = LabelVerdict.REJECTED
         return verdicts
+
+
+@dataclass(frozen=True, slots=True)
+class LabelRange:
+    """The bounds of a numeric label. Jobs scale it by the reference, so one huge value would overflow their loss."""
+
+    view: RowView
+    column: str
+    low: float
+    high: float
+
+    @classmethod
+    def fit(cls, view: RowView, reference: Sequence[Item]) -> Self | None:
+        """Return the bounds, or None unless the label is a number that varies in the reference."""
+        name = next((each.name for each in with_role(view.columns, "label") if each.kind == "number"), None)
+        if name is None:
+            return None
+        values = [view.cells(item)[name] for item in reference]
+        margin = _ABSURD_WIDTHS * (max(values) - min(values))
+        return cls(view, name, min(values) - margin, max(values) + margin) if margin else None
+
+    def find_absurd(self, items: Sequence[Item]) -> Mask:
+        """Return which items (n,) have a label beyond the bounds."""
+        values = np.array([self.view.cells(item)[self.column] for item in items])
+        return (values < self.low) | (values > self.high)
 
 
 def _parts(rows: Rows) -> list[Rows]:

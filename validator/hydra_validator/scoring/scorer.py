@@ -27,7 +27,7 @@ from hydra_validator.scoring.encoders.images import ImageEncoder
 from hydra_validator.scoring.encoders.speech import SpeechEncoder
 from hydra_validator.scoring.encoders.tables import TableEncoder
 from hydra_validator.scoring.encoders.texts import TextEncoder
-from hydra_validator.scoring.labels import LabelChecker, LabelVerdict, TranscriptChecker
+from hydra_validator.scoring.labels import LabelChecker, LabelRange, LabelVerdict, TranscriptChecker
 from hydra_validator.scoring.need import Need
 from hydra_validator.scoring.pieces import map_pieces
 from hydra_validator.scoring.rows import Integers, Mask, Rows, Values
@@ -67,6 +67,7 @@ class Scorer:
     topic: TopicBoundary | TableTopic
     signals: list[tuple[str, Signal]]
     labels: LabelChecker | None
+    label_range: LabelRange | None
     need: Need
 
     @classmethod
@@ -107,6 +108,7 @@ class Scorer:
             topic=topic,
             signals=[] if authorship is Authorship.SPONSOR else _signals(encoder, unreadable),
             labels=_fit_labels(encoder, reference) if covered_classes > 1 else None,
+            label_range=LabelRange.fit(encoder.view, items),
             need=Need.fit(reference, classes),
         )
 
@@ -140,6 +142,8 @@ class Scorer:
             for reason, signal in self.signals:
                 reasons[fresh[signal(self.sample, rows.take(fresh))]] = reason
         absurd = rows.absurd & (self.authorship is not Authorship.SPONSOR)
+        if self.label_range:
+            absurd |= self.label_range.find_absurd(items)
         reasons[(self.topic.find_unrelated(rows) & has_known_topic) | absurd] = rule.OUT_OF_DISTRIBUTION
 
         # Repeats that chance explains count neither for nor against a submission, and stay if its new items do.

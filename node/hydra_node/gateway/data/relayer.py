@@ -20,7 +20,7 @@ from typing import Any, Self
 from hydra_node.chain.abi.reverts import RevertedError, TokenRefusedError
 from hydra_node.chain.addresses import ZERO_ADDRESS
 from hydra_node.chain.bindings.base import E
-from hydra_node.chain.bindings.events import BondSettled, Committed, Revealed, Revoked
+from hydra_node.chain.bindings.events import BondSettled, Committed, Invited, Revealed, Revoked
 from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
@@ -73,6 +73,11 @@ MAX_CAMPAIGNS = 20
 MAX_LABELS = 1000
 FEE_DIVISOR = 3
 """Fees for one campaign stay under its reward divided by this. Its sponsor sets them, and visitors raise them."""
+INVITATION_FILLS = 2
+"""How many times over the gateway pays for an invitation's items.
+
+A withdrawal frees the invitation but not the campaign's room, so one visitor could otherwise use up that of all others.
+"""
 CONCURRENCY = 32
 COMMIT_GAS = 450_000
 """The gas limit of a commitment. It is fixed, since a contributor's code could burn a block in its signature check."""
@@ -128,12 +133,13 @@ class Relayed(Opening):
 
 @dataclass(frozen=True, slots=True)
 class UnsignedUpload:
-    """An upload that awaits the contributor's signature of `authorization`."""
+    """An upload that awaits the contributor's signature of `authorization`. Its `plain_root` is never blinded."""
 
     submission: Relayed
     payload: bytes
     keys: sealing.Keys | None
     authorization: dict[str, Any]
+    plain_root: bytes
 
 
 @dataclass
@@ -319,7 +325,7 @@ class Relayer:
         prepared = prepare_items(policy, found, "the submission")
         keys = sealing.Keys.new() if policy.sealed else None
         payload = prepared.encrypt(keys) if keys else prepared.payload
-        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
+        revealed = prepared.reveal_args(str(unixfs.cid_of(payload)), keys)
         opening = new_opening(self.client, campaign, account, revealed, SecretStore.new_salt())
         link_key = self._link_key(campaign, account, redemption)
         admission = find_admission(self._history, campaign, account, link_key, policy=policy)
@@ -338,7 +344,7 @@ class Relayer:
             redemption=redemption,
         )
         authorization = commit_authorization(self.client, campaign, account, lot)
-        return UnsignedUpload(self._admit(submission), payload, keys, authorization)
+        return UnsignedUpload(self._admit(submission), payload, keys, authorization, prepared.items_root)
 
     def accept(self, draft: UnsignedUpload, signature: bytes, permit: bytes) -> None:
         """Store a signed draft durably, which commits the gateway to complete it. Raises RelayRefusedError."""
@@ -348,6 +354,9 @@ class Relayer:
         if new.payout and recover_typed_data_signer(self._permit_message(new.account), permit) != new.account:
             raise RelayRefusedError("the permit to forward the pay is not the contributor's")
         with self._admission:
+            # Only the account's owner may learn this, or anybody could test guesses at a sealed answer.
+            if self._was_sent(draft):
+                raise RelayRefusedError("these items have already been submitted")
             new = self._admit(new)
             if self.client.submissions.nonces(new.account) != draft.authorization["message"]["nonce"]:
                 raise RelayRefusedError("the signature is out of date", remedy="submit again")
@@ -405,6 +414,18 @@ class Relayer:
         assert self.permit_domain is not None, "`draft` refuses payout addresses otherwise"
         return permits.permit_message(self.permit_domain, owner, self.client.address)
 
+    def _was_sent(self, draft: UnsignedUpload) -> bool:
+        """Return whether the same account has submitted these items before. Other people may give the same answers."""
+        new = draft.submission
+        for each in self.submissions.values():
+            if (each.campaign, each.account) != (new.campaign, new.account) or self._stage(each) in _LOST:
+                continue
+            record = self._ring.get(Cid.parse(each.cid), each.campaign)
+            root = record.keys.blind(draft.plain_root) if record else draft.plain_root
+            if root == each.items_root:
+                return True
+        return False
+
     def _admit(self, new: Relayed) -> Relayed:
         """Return the submission with its costs, or raise RelayRefusedError."""
         client = self.client
@@ -412,8 +433,6 @@ class Relayer:
         if not self._is_open(new.campaign):
             raise RelayRefusedError(f"campaign {new.campaign} has closed")
         for each, stage in stages:
-            if (each.campaign, each.items_root) == (new.campaign, new.items_root) and stage not in _LOST:
-                raise RelayRefusedError("these items have already been submitted")
             if each.account == new.account and stage is RelayStage.QUEUED:  # both signatures would have the same nonce
                 raise RelayRefusedError("your last submission is still being sent", remedy="try again in a moment")
         queued = [each for each, stage in stages if stage is RelayStage.QUEUED]
@@ -445,11 +464,18 @@ class Relayer:
         fee = actions.max_submission_fee(self.client, new.campaign, new.item_count, invited=invited, queued=counts)
         paid = self._history.find(Committed, job_id=new.campaign, payer=self.client.address)
         fees = sum(each.fee for each in paid) + sum(each.max_fee for each in ahead) + fee
-        if fees > lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR:
+        fee_limit = lifecycle.job_state(self._history, new.campaign).reward // FEE_DIVISOR
+        if fees > fee_limit or self._overuses_invitation(new, paid):
             raise RelayRefusedError(
                 "this gateway pays no more fees for the campaign", remedy="use another gateway, or the command line"
             )
         return fee
+
+    def _overuses_invitation(self, new: Relayed, paid: Sequence[Committed]) -> bool:
+        """Return whether a submission exceeds `INVITATION_FILLS`, after those that the gateway has `paid` for."""
+        invited = self._history.latest(Invited, job_id=new.campaign, invitation=new.invitation)
+        sent = sum(each.item_count for each in paid if each.invitation == new.invitation)
+        return invited is not None and sent + new.item_count > INVITATION_FILLS * invited.max_items
 
     def _deposits(self, submissions: Sequence[Relayed]) -> int:
         return sum(each.max_fee + self._terms(each.campaign).bond for each in submissions)

@@ -202,6 +202,7 @@ def _encode_rows(
     preprocessor: Preprocessor, data: sharded.DatasetReader, count: int, group_of: GroupOf
 ) -> Iterator[EncodedRow]:
     """Yield the samples of `count` randomly chosen rows, each with the index of its `row` and its `part` of it."""
+    left_out = preprocessor.left_out
     is_empty = True
     readability = ReadabilityCheck(preprocessor.processor, data.used_columns())
     for index, row in _random_rows(data, count, preprocessor.options.seed, preprocessor.note):
@@ -209,6 +210,10 @@ def _encode_rows(
             with pretrained.library_errors("preprocess it"):
                 samples = list(preprocessor.encode(row))
         except HydraError as error:
+            # One contributor must not stop every job on a dataset. If most rows fail, the model is at fault.
+            if data.lineage.origin_of(index) and len(left_out) < count // 2:
+                left_out[index] = error.what
+                continue
             remedy = error.remedy or "correct or remove the row"
             raise InvalidRequestError(
                 f"row {index + 1:,}: {error.what}", expected=error.expected, remedy=remedy
@@ -219,6 +224,12 @@ def _encode_rows(
             numbered = [sample | {"row": float(index), "part": float(part)} for part, sample in enumerate(samples)]
             yield EncodedRow(numbered, preprocessor.fingerprints(samples), group_of(index))
     readability.conclude(preprocessor.note)
+    if left_out:
+        first = min(left_out)
+        preprocessor.note(
+            f"WARNING: left out {pluralize(len(left_out), 'contributed row')} that this model cannot read, "
+            f"such as row {first + 1:,}: {left_out[first]}"
+        )
     for change, rows in preprocessor.changes.items():
         preprocessor.note(f"{pluralize(rows, 'row')} {change}")
     if is_empty:

@@ -45,6 +45,8 @@ def check_round_trip(files: Mapping[str, bytes], preprocessor: Preprocessor, row
         else:
             reloaded = transformers.AutoImageProcessor.from_pretrained(folder, trust_remote_code=False, backend="pil")
         for index, row in rows:
+            if index in preprocessor.left_out:
+                continue
             if _encode(preprocessor, reloaded, row) != _encode(preprocessor, preprocessor.processor, row):
                 raise UnsupportedModelError(
                     f"the exported model would read row {index + 1:,} differently than the job",

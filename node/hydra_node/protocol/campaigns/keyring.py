@@ -16,7 +16,7 @@ _KEYS = "sealed-"
 
 @dataclass(frozen=True, slots=True)
 class KeyRecord:
-    """A payload's keys, the campaign for which they were obtained, and the Merkle root of its decrypted items."""
+    """A payload's keys, the campaign for which they were obtained, and the blinded Merkle root of its items."""
 
     payload: Cid
     job: int

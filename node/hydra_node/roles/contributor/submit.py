@@ -84,8 +84,10 @@ class PreparedSubmission:
     sealed: bool = False
     admission: Admission | None = None
 
-    def reveal_args(self, cid: str) -> RevealArgs:
-        return (self.items_root, self.item_count, cid)
+    def reveal_args(self, cid: str, keys: sealing.Keys | None = None) -> RevealArgs:
+        """Return what is revealed on chain for the payload at `cid`, given its `keys` if it is sealed."""
+        root = keys.blind(self.items_root) if keys else self.items_root
+        return (root, self.item_count, cid)
 
     def encrypt(self, keys: sealing.Keys) -> bytes:
         """Return the payload for a sealed campaign. The same keys give the same bytes."""
@@ -209,7 +211,7 @@ class Submitter:
         payload, keys, opening = await asyncio.to_thread(self._derive, prepared)
         if keys is not None:
             self._keys = self._keys or KeyExchange(self._host, self._client)  # which serves them
-            record = KeyRecord(Cid.parse(opening.cid), self._campaign, keys, prepared.items_root)
+            record = KeyRecord(Cid.parse(opening.cid), self._campaign, keys, opening.items_root)
             await asyncio.to_thread(self._keys.ring.add, record)
         cid = await asyncio.to_thread(self._host.ipfs.add, payload)
         self._served[cid] = payload
@@ -257,15 +259,14 @@ class Submitter:
         """Return a submission's payload, its keys if it is sealed, and its opening. Blocking."""
         client = self._client
         client.history.refresh()
-        # Not the items' root, which the reveal publishes. Once the keys of a revoked submission are destroyed, even
-        # the wallet must not restore them without the data.
+        # Once the keys of a revoked submission are destroyed, even the wallet must not restore them without the data.
         content = hashlib.sha256(prepared.payload).hexdigest()
         earlier_attempts = 0
         while True:
             attempt = f"{self._campaign}/{content}/{earlier_attempts}"
             keys = sealing.Keys(master=client.derive_secret(f"data-key/{attempt}")) if prepared.sealed else None
             payload = prepared.encrypt(keys) if keys else prepared.payload
-            revealed = prepared.reveal_args(str(unixfs.cid_of(payload)))
+            revealed = prepared.reveal_args(str(unixfs.cid_of(payload)), keys)
             salt = client.derive_secret(f"submission-salt/{attempt}")
             opening = new_opening(client, self._campaign, client.address, revealed, salt)
             committed = self._commit_event(opening)

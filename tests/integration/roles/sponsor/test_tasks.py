@@ -14,7 +14,9 @@ from harness.planning import store_program
 from harness.single_process import evaluate, train_single
 from hydra_node.compute.engine.evaluate import checkpoint_buffers
 from hydra_node.compute.inputs import open_program, open_samples
-from hydra_node.datasets import importing
+from hydra_node.datasets import importing, sharded
+from hydra_node.datasets.columns import Column
+from hydra_node.datasets.lineage import DataTerms, Lineage, RowOrigin
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models import saving
@@ -194,3 +196,20 @@ def test_a_sample_is_shown_unless_one_language_is_unreadable(draft, model, row, 
 
 def test_emoji_do_not_make_a_text_unreadable(draft):
     assert "[UNK] [UNK]" in draft("bert", [{"text": "good 🎉 🎉 🎉", "label": label} for label in "ab" * 9]).sample
+
+
+def test_a_contributed_row_that_the_model_cannot_read_stops_no_job(ipfs, tmp_path):
+    model, notes = save_model("llama", tmp_path / "llama"), []
+    chats = [[{"role": "user", "content": f"{n}?"}, {"role": "assistant", "content": "yes"}] for n in range(12)]
+    chats[0][1]["tool_calls"] = [{"type": "function", "function": {"name": "a", "arguments": {}}}]
+
+    def draft_from(origins):
+        rows = [{"messages": each} for each in chats]
+        lineage = Lineage.of([DataTerms("MIT")], origins)
+        data = sharded.write(ipfs, [Column("messages", "messages")], rows, license_name="MIT", lineage=lineage)
+        draft_model(ipfs, str(model), data, TrainingOptions(), notes.append)
+
+    draft_from([RowOrigin("network", 1)])
+    assert any(re.search(r"left out 1 contributed row .* row 1: .*tool call", note) for note in notes)
+    with pytest.raises(HydraError, match=r"row 1: .*tool call"):  # the sponsor can correct its own rows
+        draft_from([None, RowOrigin("network", 1)])

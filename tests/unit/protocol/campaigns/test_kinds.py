@@ -135,3 +135,11 @@ def test_recordings_come_back_exactly_and_another_transcript_makes_no_copy_new()
     found, renamed = ([items.encode(view.columns, {"audio": clip, "text": text}) for clip in clips] for text in "ab")
     np.testing.assert_equal([row["audio"] for row in dataset_of(view, found)], clips)
     assert not score(view, found, renamed)[0].score
+
+
+def test_a_numeric_label_that_would_overflow_a_job_is_refused(tmp_path):
+    targets = [n + 0.5 for n in range(57)] + [900.5, 1e30, -1e30]
+    rows = [{"text": sentence(n), "target": target} for n, target in enumerate(targets)]
+    view, reference = collect(write_rows(tmp_path / "a.jsonl", rows[:30]))
+    (scored,) = score(view, reference, read_items(write_rows(tmp_path / "b.jsonl", rows[30:]), view))
+    assert scored.reasons[-3:] == ("", "out-of-distribution", "out-of-distribution")

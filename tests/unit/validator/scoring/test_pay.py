@@ -3,11 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from hydra_node.chain.bindings.events import Revealed, Revoked
-from hydra_validator.campaign.payloads import reveals_of
 from hydra_validator.scoring.pay import Claim, InvitedPlace, Purchase, divide
 from hydra_validator.scoring.rule import BUCKETS, ORDINARY
-from tests.support.events import FakeHistory
 
 STRANGERS = st.builds(
     Claim, st.lists(st.integers(0, ORDINARY), max_size=9), st.just(0), st.sets(st.integers(0, 8)), st.none()
@@ -37,11 +34,3 @@ def test_no_later_claim_changes_an_earlier_purchase(budget: int, price: int, cla
     bought = divide(budget, price, claims)
     assert bought[:-1] == divide(budget, price, claims[:-1])
     assert sum(each.amount for each in bought) <= budget
-
-
-def test_repeating_a_reveal_does_not_inherit_a_revoked_payload() -> None:
-    history = FakeHistory()
-    for number, who in ((2, "eve"), (1, "ada"), (3, "ada")):
-        history.emit(Revealed, job_id=1, submission_id=number, contributor=who, cid="bafy", items_root=b"root")
-    history.emit(Revoked, job_id=1, submission_id=1, deferred=False)
-    assert [(each.id, each.copies_revoked) for each in reveals_of(history, 1)] == [(2, True), (3, False)]

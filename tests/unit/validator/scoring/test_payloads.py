@@ -120,7 +120,6 @@ async def test_a_payload_that_is_not_what_was_promised(payload: bytes | None, re
     ("event", "reason"),
     [
         (revealed(GOOD, count=10**9), "too-many-items"),
-        (replace(revealed(GOOD), copies_revoked=True), "copy-of-a-revoked-submission"),
         (replace(revealed(GOOD), cid=str(Cid.of(Multicodec.DAG_CBOR, b""))), "payload-malformed"),
     ],
 )

@@ -36,6 +36,7 @@ class Preprocessor(ABC):
         fixed_tokens: As in `Draft`.
         targets: The number of predicted tokens so far, if a sample's loss is a sum over them.
         changes: The number of rows that were truncated or skipped, by description.
+        left_out: Why `encode` failed on contributed rows, by their indices.
     """
 
     model: Any
@@ -49,6 +50,7 @@ class Preprocessor(ABC):
     fixed_tokens: int = 0
     targets: int = 0
     changes: Counter[str] = field(default_factory=Counter)
+    left_out: dict[int, str] = field(default_factory=dict)
 
     def adapt(self, data: DatasetReader) -> None:  # noqa: B027  most tasks need not look ahead
         """Change the model to suit a job's data as a whole. Raises InvalidRequestError."""
