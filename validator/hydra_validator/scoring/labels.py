@@ -210,7 +210,8 @@ class TranscriptChecker(LabelChecker):
         junk_rate = (classes - self._shortlist) / (classes - 1)
         usual_rate = self._rates(self.usual.rank >= self._shortlist, labels)
         has_other_takes = np.bincount(labels)[labels] >= _VOUCHING_TAKES
-        allowances = _MISHEARD_ALONE, np.where(has_other_takes, _MISHEARD_TOGETHER, _MISHEARD_ALONE)
+        unaided = np.full(len(labels), _MISHEARD_ALONE)
+        allowances = unaided, np.where(has_other_takes, _MISHEARD_TOGETHER, unaided)
         verdicts = np.full(len(labels), LabelVerdict.PLAUSIBLE)
         for assessment, allowance in zip((alone, together), allowances, strict=True):
             honest_rate = usual_rate + (1 - usual_rate) * allowance

@@ -64,7 +64,7 @@ def mismatch(clip: Fingerprint, earlier: Sequence[Fingerprint]) -> float:
     """
     patches = _patches(clip.detail, clip.center, _VIEWS)
     frames = np.cumsum([len(each.detail) for each in earlier])
-    searched = earlier[: np.searchsorted(frames, _SEARCHED_FRAMES) + 1]
+    searched = earlier[: int(np.searchsorted(frames, _SEARCHED_FRAMES)) + 1]
     matches = sorted((_locate(patches, source) for source in searched), key=lambda match: -match.similarity)
     refined = [_refine(clip.detail, clip.center, each.source.detail, each.view) for each in matches[:_FINALISTS]]
     return 1 - float(max(refined))
@@ -159,4 +159,4 @@ def _refine(detail: Features, center: int, source: Features, view: Values) -> fl
             halvings += 1
         if halvings == 3:
             break
-    return best
+    return float(best)

@@ -50,7 +50,7 @@ def to_levels(power: Values) -> Integers:
 
 @functools.cache
 def _level_edges() -> Values:
-    return np.cumprod(np.full(_STEPS, _STEP)) / 1000
+    return np.asarray(np.cumprod(np.full(_STEPS, _STEP)) / 1000)
 
 
 @functools.cache
