@@ -16,7 +16,7 @@ from hydra_node.compute.data.samples import split_order
 from hydra_node.datasets import audio, sharded
 from hydra_node.datasets.columns import Row, with_role
 from hydra_node.models.draft import IGNORE_INDEX, token_loss
-from hydra_node.models.huggingface import whisper
+from hydra_node.models.huggingface.tasks import whisper
 from hydra_node.models.huggingface.tasks.base import Batch, Preprocessor, required
 from hydra_node.models.huggingface.tasks.text import token_label_feed
 from hydra_node.models.options import InvalidRequestError

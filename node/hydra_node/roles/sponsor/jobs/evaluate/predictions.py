@@ -85,7 +85,7 @@ def _run_transformers(folder: Path, recipe: TransformersRecipe, rows: Iterator[R
 
 def _transcribe(model: Any, folder: Path, recipe: TransformersRecipe, rows: Iterator[Row]) -> Iterator[Prediction]:
     """Score what the model writes by itself. Its loss, given the true earlier words, would hide that it rambles."""
-    from hydra_node.models.huggingface import whisper
+    from hydra_node.models.huggingface.tasks import whisper
 
     [recording] = with_role(recipe.columns, "input")
     [transcript] = with_role(recipe.columns, "completion")
