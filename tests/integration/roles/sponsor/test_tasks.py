@@ -200,7 +200,9 @@ def test_emoji_do_not_make_a_text_unreadable(draft):
 
 def test_a_contributed_row_that_the_model_cannot_read_stops_no_job(ipfs, tmp_path):
     model, notes = save_model("llama", tmp_path / "llama"), []
-    chats = [[{"role": "user", "content": f"{n}?"}, {"role": "assistant", "content": "yes"}] for n in range(12)]
+    chats: list[list[dict]] = [
+        [{"role": "user", "content": f"{n}?"}, {"role": "assistant", "content": "yes"}] for n in range(12)
+    ]
     chats[0][1]["tool_calls"] = [{"type": "function", "function": {"name": "a", "arguments": {}}}]
 
     def draft_from(origins):
