@@ -112,11 +112,11 @@ async def test_budget_holds_against_concurrent_requests_and_restarts(scene: Scen
         # The contributor can still revoke, without a record and without gas.
         owner = next(each for each in map(phone, range(1, 13)) if each.address == first.account)
         message = revoke_authorization(client, scene.campaign, first.commitment)
-        revoke = partial(asyncio.to_thread, relayer.revoke, scene.campaign, first.account, first.commitment)
+        revoke = partial(relayer.revoke, scene.campaign, first.account, first.commitment)
         with pytest.raises(RelayRefusedError, match="signature is not"):
-            await revoke(phone(20).sign_typed_data(message))
+            await asyncio.to_thread(revoke, phone(20).sign_typed_data(message))
         for _ in range(2):
-            await revoke(owner.sign_typed_data(message))
+            await asyncio.to_thread(revoke, owner.sign_typed_data(message))
         assert [(each.contributor, each.deferred) for each in client.history.find(Revoked)] == [(first.account, True)]
 
 
