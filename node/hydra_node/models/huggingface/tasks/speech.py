@@ -119,8 +119,8 @@ class Transcription(Preprocessor):
     def _allow_length(self, tokens: int) -> None:
         """Let the export write well beyond a transcript's length. The limit ends a model that repeats itself."""
         settings = self.model.generation_config
-        wanted = max(settings.max_new_tokens or 0, 2 * tokens + _SPARE_TOKENS)
-        settings.max_new_tokens = min(self._capacity, wanted)
+        wanted = max(settings.max_length or 0, 2 * tokens + _SPARE_TOKENS)
+        settings.max_length = min(self._capacity, wanted)  # with max_new_tokens, every call would log a warning
 
     def _default_window(self, data: sharded.DatasetReader) -> int:
         seconds = choose_window([len(required(row, self._recording)) / audio.SAMPLE_RATE for row in data])

@@ -20,7 +20,7 @@ from hydra_node.models.huggingface.tasks.text import load_tokenizer
 POSITIONS_PER_SECOND = 50
 _KEPT_SETTINGS = (
     *("bos_token_id", "eos_token_id", "pad_token_id", "decoder_start_token_id", "no_timestamps_token_id"),
-    *("prev_sot_token_id", "is_multilingual", "lang_to_id", "task_to_id", "max_new_tokens"),
+    *("prev_sot_token_id", "is_multilingual", "lang_to_id", "task_to_id"),
 )
 
 
@@ -71,6 +71,8 @@ def fit_decoding(model: Any, tokenizer: Any, language: str | None) -> None:
     """Replace a model's `generation_config`, so that it transcribes in `language` as it was trained to."""
     inherited = model.generation_config.to_diff_dict()
     settings = {name: inherited[name] for name in _KEPT_SETTINGS if name in inherited}
+    if 0 < inherited.get("max_length", 0) < model.config.max_target_positions:  # an earlier job's limit
+        settings["max_length"] = inherited["max_length"]
     if language:
         settings |= {"language": language, "task": "transcribe"}
     settings["num_beams"] = 1  # or a pipeline would search with five, and disagree with `generate`
