@@ -137,7 +137,7 @@ def test_a_recording_is_heard_redone_and_sent_once_over_a_bad_link(
         route.abort()
 
     page.route(re.compile(r"\?signature="), lose_answer, times=1)
-    submit(page, "cannot be reached")
+    submit(page)
     shows(page, "#submitted", "Published to the validators")
     shows(page, "#count", "0 added")
     history = host.owner.session.reader.history

@@ -83,7 +83,11 @@ async function refresh(form, record) {
     return;
   }
   const { stage, paid, error, revoked } = record.status;
-  if (!record.isReceived) await markReceived(form, record); // the answer to its signature was lost
+  if (!record.isReceived) {
+    // The answer to its signature was lost, so the page has reported a failure.
+    await markReceived(form, record);
+    at("data-status").textContent = t("Thank you. Your submission is listed below.");
+  }
   if (revoked) await records.change(record, { isWithdrawn: true });
   if (ENDED.includes(stage)) await records.releaseItems(record);
   // The gateway deletes its record after a month.
