@@ -191,7 +191,7 @@ def measure(case: str, campaign: SpeechCampaign, models: Models, seed: int) -> I
         yield from rows_of("bought", bought)
         yield from rows_of("reference", train(campaign.reference, Path(folder, "reference")))
         chosen: Any = transformers.GenerationConfig.from_pretrained(bought)
-    yield from rows_of("base", BASE_MODEL, language=chosen.language, max_new_tokens=chosen.max_new_tokens)
+    yield from rows_of("base", BASE_MODEL, language=chosen.language, max_length=chosen.max_length)
 
 
 def main() -> None:

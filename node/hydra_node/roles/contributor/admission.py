@@ -14,7 +14,7 @@ from hydra_node.chain.events.store import EventStore
 from hydra_node.errors import HydraError
 from hydra_node.protocol.campaigns.documents import campaign_terms
 from hydra_node.protocol.campaigns.invitations import CampaignInvitation, committed_items, invitations
-from hydra_node.protocol.campaigns.policy import MIN_ITEMS, MIN_REFERENCE, CampaignPolicy
+from hydra_node.protocol.campaigns.policy import MIN_ITEMS, CampaignPolicy
 from hydra_node.protocol.campaigns.queue import free_items, free_unchecked_items
 from hydra_node.system.terminal import pluralize
 
@@ -115,9 +115,8 @@ def find_admission(
 
 
 def _checks_nothing(policy: CampaignPolicy) -> bool:
-    """Return whether every accepted item will count as unchecked. Only a campaign with prompts has few examples."""
-    examples = sum(policy.reference_counts[: policy.view.classes])
-    return bool(policy.view.unchecked_columns) or (policy.prompts is not None and examples < MIN_REFERENCE)
+    """Return whether all of a stranger's items count as unchecked. Its answers to prompts may be another's."""
+    return bool(policy.view.unchecked_columns) or policy.prompts is not None
 
 
 def _choose_invitation(

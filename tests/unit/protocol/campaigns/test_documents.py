@@ -17,7 +17,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.protocol.campaigns.documents import download_policy
-from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError
+from hydra_node.protocol.campaigns.policy import MAX_POLICY_BYTES, CampaignPolicy, InvalidPolicyError, PostedPrompts
 from hydra_node.protocol.campaigns.scores import InvalidScoresError, Scores
 from hydra_node.roles.contributor.admission import Admission, find_admission
 from tests.support.events import FakeHistory
@@ -161,3 +161,6 @@ def test_a_strangers_guarantee_ends_at_the_cap_if_no_item_can_be_checked() -> No
     with_numeric_label = POLICY.replace(columns=(POLICY.columns[0], Column(name="age", kind="number", role="label")))
     assert find_admission(history, 1, "ada", policy=POLICY).room == 70
     assert find_admission(history, 1, "ada", policy=with_numeric_label).room == 20
+    prompts = PostedPrompts(columns=(POLICY.columns[0].name,), cid="", count=50)
+    with_prompts = POLICY.replace(prompts=prompts, reference_counts=(100,))
+    assert find_admission(history, 1, "ada", policy=with_prompts).room == 20

@@ -65,5 +65,6 @@ function describe({ refusal, invited, room }) {
   if (room === 0) return t("You have given all that this campaign takes from you. Thank you.");
   if (refusal) return t("You cannot submit: {reason}.", { reason: translateMessage(refusal) });
   if (invited) return t("You are invited. This pay is guaranteed for up to {room} items.", { room });
-  return t("If you submit now, this pay is guaranteed for up to {room} items.", { room });
+  const guarantee = t("If you submit now, this pay is guaranteed for up to {room} items.", { room });
+  return `${guarantee} ${t("Items that the validators cannot check are paid only while half of the budget lasts.")}`;
 }
