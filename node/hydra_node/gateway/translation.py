@@ -34,7 +34,7 @@ class Translation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         try:
             with file.open(encoding="utf-8-sig") as opened:  # some editors on Windows write a byte order mark
                 translation = msgspec.json.decode(opened.read(MAX_FILE_BYTES), type=cls)
-        except (OSError, UnicodeError, msgspec.DecodeError) as error:
+        except (OSError, UnicodeError, msgspec.DecodeError, RecursionError) as error:
             expected = f"a filled-in copy of {WORDS_FILE}, in UTF-8"
             raise HydraError(f"cannot read the translation {file} ({error})", expected=expected) from None
         for english, translated in translation.words.items():

@@ -193,7 +193,7 @@ class DataApi:
         async with self._received(request, MAX_PASSED_BYTES) as body, self._workers:
             try:
                 passed = msgspec.json.decode(body, type=list[Annotated[int, msgspec.Meta(ge=0)]])
-            except msgspec.DecodeError as error:
+            except (msgspec.DecodeError, RecursionError) as error:
                 raise web.HTTPBadRequest(text=f"Invalid request: {error}") from None
             return web.json_response(await asyncio.to_thread(choose, passed))
 

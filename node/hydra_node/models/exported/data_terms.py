@@ -25,7 +25,7 @@ def inherit(base: Path, own: Sequence[DataTerms], note: Note) -> tuple[DataTerms
         return tuple(own)
     try:
         earlier = msgspec.json.decode(file.read_bytes(), type=list[DataTerms])
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise UnsupportedModelError(f"cannot read {file}: {error}", remedy="export that model again") from error
     if any(each.consent for each in earlier):
         note("the base model keeps what it learned from a campaign, even from items that were withdrawn since")

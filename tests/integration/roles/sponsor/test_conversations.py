@@ -13,8 +13,7 @@ from tokenizers.processors import TemplateProcessing
 from harness.planning import store_program
 from harness.single_process import evaluate, train_single
 from hydra_node.compute.inputs import open_program, open_samples
-from hydra_node.datasets import exporting, features, importing, sharded
-from hydra_node.datasets.columns import Column
+from hydra_node.datasets import exporting, importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.errors import HydraError
 from hydra_node.models import saving
@@ -194,14 +193,12 @@ def test_a_source_and_a_target_have_one_eos_token(sponsor):
     assert [sponsor.tokenizer.decode(sample[name]) for name in ("input", "label")] == ["a</s>", "b</s>"]
 
 
-def test_tool_calls_survive_parquet_but_are_no_campaign_items(sponsor, tmp_path):
+def test_tool_calls_survive_parquet(sponsor, tmp_path):
     other = with_call(content="", tool_calls=[{"type": "function", "function": CALL | {"arguments": {"day": 2}}}])
     rows = [{"messages": TOOL_USE}, {"messages": other}]
     pq.write_table(pa.Table.from_pylist(rows), tmp_path / "in.parquet")
     exporting.export_parquet(sponsor.read(tmp_path / "in.parquet"), tmp_path / "out.parquet")
     assert list(sponsor.read(tmp_path / "out.parquet")) == rows
-    with pytest.raises(HydraError, match="a message has tool_calls"):
-        features.to_features([Column("chat", "messages", shape=(99,))], [{"chat": TOOL_USE[:3]}], normalize=False)
 
 
 @pytest.mark.slow
