@@ -42,6 +42,17 @@ def is_open(column: Column) -> bool:
     return column.kind == "category" and column.role != "label"
 
 
+def respell_group(column: Column, value: Any) -> Any:
+    """Return a group's name as its column spells it, if they differ only in case, and any other value as it is.
+
+    Keyboards and spreadsheets capitalize by themselves, which would split a group and cost a wanted one its bonus.
+    """
+    if column.role != "unused" or column.kind != "category" or value is None or value in column.names:
+        return value
+    alike = [name for name in column.names if name.casefold() == value.casefold()]
+    return alike[0] if len(alike) == 1 else value
+
+
 def max_bytes(column: Column) -> int:
     """Return the size of a column's largest cell. Raises InvalidDataError if the column does not bound it."""
     match column.kind, column.shape:

@@ -20,7 +20,7 @@ from hydra_node.protocol.campaigns.answer_sheet import read_answers
 from hydra_node.protocol.campaigns.coverage import Coverage, describe_groups, distinct
 from hydra_node.protocol.campaigns.policy import ADVISED_REFERENCE, CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.reading import infer_columns, located_items, to_items
+from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
 from hydra_node.protocol.campaigns.scores import Standing
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.campaigns.wants import WantedGroup, parse_wants
@@ -65,7 +65,7 @@ class LocalCampaign:
     def from_table(cls, table: Table, *, new_classes: Sequence[str] = (), wants: Sequence[str] = ()) -> Self:
         """Read a reference set as `campaign create` does. Raises InvalidDataError."""
         view = RowView(infer_columns(table, new_classes=new_classes, wants=wants))
-        return cls(view, to_items(table, view.columns))
+        return cls(view, [item for _, item in complete_items(table, view)])
 
     @classmethod
     def open(cls, session: Session, reference: str, columns: ReadOptions, options: ScoringOptions) -> Self:
@@ -92,7 +92,7 @@ class LocalCampaign:
     def read(self, path: Path, options: ReadOptions, report: Report) -> LocalLot:
         """Read a contributor's file or folder. Raises InvalidDataError."""
         with open_table(path, options, report) as table:
-            located = read_answers(table, self.prompts) if self.prompts else located_items(table, self.view.columns)
+            located = read_answers(table, self.prompts) if self.prompts else complete_items(table, self.view)
         return LocalLot(str(path), tuple(item for _, item in located), tuple(where for where, _ in located))
 
     def describe(self, lots: Sequence[LocalLot], standing: Standing) -> tuple[list[dict[str, Any]], list[Coverage]]:

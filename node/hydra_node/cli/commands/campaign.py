@@ -69,6 +69,11 @@ def invite(
         invitations = [campaign.invite(address, max_items=max_items, gateway=gateway)]
     for made in invitations:
         _show_invitation(output, made)
+    if gateway.startswith("http:") and not output.as_json:
+        output.note(
+            "phones give this page no microphone, because it is not encrypted. To collect speech, serve it with HTTPS "
+            "(see: host start --public-url), and put that address in place of the one in each link"
+        )
 
 
 def _show_invitation(output: Output, made: CampaignInvitation) -> None:

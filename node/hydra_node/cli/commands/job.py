@@ -119,11 +119,13 @@ def _print_campaign(output: Output, status: CampaignStatus, currency: Currency) 
 def _describe_policy(policy: CampaignPolicy) -> dict[str, Any]:
     from hydra_node.datasets.audio import SAMPLE_RATE  # imports NumPy
 
-    hidden = ("columns", "version", "wants", "reference_counts")
+    hidden = ("columns", "version", "wants", "reference_counts", "reference_lineage")
     fields = {name: value for name, value in policy.to_dict().items() if name not in hidden}
     fields["models"] = [f"{role}: {model.name}" for role, model in policy.models.items()]
     fields["instructions"] = " ".join(policy.instructions.split()) or None
     fields["languages"] = policy.languages or None
+    if policy.prompts:
+        fields["prompts"] = f"{policy.prompts.count:,} with {', '.join(policy.prompts.columns)} (see: data prompts)"
     fields["columns"] = []
     for column in policy.columns:
         text = f"{column.name!r}: {column.describe()}"

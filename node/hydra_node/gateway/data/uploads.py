@@ -10,6 +10,7 @@ from enum import StrEnum, auto
 from typing import Any, NamedTuple
 
 from hydra_node.datasets import items
+from hydra_node.datasets.cells import respell_group
 from hydra_node.datasets.columns import Column
 from hydra_node.datasets.readers import personal_data
 from hydra_node.gateway.data.budget import RelayRefusedError
@@ -86,7 +87,8 @@ def parse(policy: CampaignPolicy, body: bytearray) -> list[UploadedRow]:
         prompt, length = HEADER.unpack_from(body, end)
         start = end + HEADER.size
         end = start + length
-        rows.append(UploadedRow(prompt, items.decode(columns, bytes(body[start:end]))))
+        values = items.decode(columns, bytes(body[start:end]))
+        rows.append(UploadedRow(prompt, {each.name: respell_group(each, values[each.name]) for each in columns}))
     if not rows or end != len(body):
         raise RelayRefusedError("the upload is damaged, or has too many items", remedy="reload the page")
     return rows

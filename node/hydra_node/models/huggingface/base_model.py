@@ -69,7 +69,9 @@ def locate(source: str, note: Note, *, allow_untrained: bool = False) -> tuple[P
     card = folder / "README.md"
     if card.is_file():
         with library_errors(f"read the license in {card}"):
-            origin["model_license"] = str((huggingface_hub.metadata_load(card) or {}).get("license", ""))
+            header = huggingface_hub.metadata_load(card) or {}
+            # An export whose data has conditions of its own has the license "other".
+            origin["model_license"] = str(header.get("base_model_license") or header.get("license", ""))
     return folder, origin
 
 

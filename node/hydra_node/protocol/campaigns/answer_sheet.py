@@ -20,7 +20,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
 from hydra_node.datasets.readers.table import Table
 from hydra_node.protocol.campaigns.prompts import Prompts
-from hydra_node.protocol.campaigns.reading import located_items
+from hydra_node.protocol.campaigns.reading import complete_items, located_items, without_blank
 
 SHEET_FILE = "metadata.csv"
 _ID = Column("hydra_prompt", "text", "unused", shape=(256,))
@@ -50,7 +50,7 @@ def read_answers(table: Table, prompts: Prompts) -> list[tuple[str, Item]]:
         InvalidDataError: An answer does not fit its column, or the sheet is that of another campaign.
     """
     if _ID.name not in table.profiles:
-        return located_items(table, prompts.view.columns)
+        return complete_items(table, prompts.view)
     asked = [heading(column) for column in prompts.answer_columns if column.role != "unused"]
     table.keep_answered(asked, shown=[heading(column) for column in prompts.columns])
     table.report(f"using {abbreviate(prompts.names)} as the sponsor posted it")
@@ -69,7 +69,7 @@ def read_answers(table: Table, prompts: Prompts) -> list[tuple[str, Item]]:
             found.append((where, items.encode(prompts.view.columns, values | prompts.row(index))))
         except InvalidDataError as error:
             raise InvalidDataError(f"{where}: {error.what}", expected=error.expected) from error
-    return found
+    return without_blank(table, prompts.view, found)
 
 
 def heading(column: Column) -> str:

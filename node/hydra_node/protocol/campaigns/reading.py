@@ -16,7 +16,7 @@ from hydra_node.datasets.readers import ReadOptions, column_roles
 from hydra_node.datasets.readers.table import Table
 from hydra_node.datasets.readers.values import MAX_NAME, MISSING, NULLS, to_name
 from hydra_node.protocol.campaigns.view import RowView
-from hydra_node.protocol.campaigns.wants import wanted_classes, wanted_conditions
+from hydra_node.protocol.campaigns.wants import wanted_classes, wanted_conditions, wanted_names
 
 BYTES_PER_CHARACTER = 3
 """The UTF-8 bytes per character of Tamil, Amharic, Chinese and nearly every other living script."""
@@ -45,7 +45,7 @@ def infer_columns(
             characters of the longest in its column, whatever their script.
         image_size: The most pixels on an image's longer side. The default is their most common size, up to 128.
         new_classes: Classes to collect although the reference has no example of them.
-        wants: The values of `--want`. A class that they ask for is declared, and a column that they name is kept.
+        wants: The values of `--want`. A class or group that they ask for is declared, and its column is kept.
 
     Raises:
         InvalidDataError: The data is not suitable for a campaign.
@@ -72,6 +72,7 @@ def infer_columns(
             columns.append(replace(column, shape=(text_bytes,)))
         else:
             columns.append(replace(column, shape=(_limit(table, column, len(inferred)),)))
+    columns = [_with_wanted_groups(column, wants) for column in columns]
     RowView(tuple(columns)).check()
     return tuple(columns)
 
@@ -117,8 +118,34 @@ def located_items(table: Table, columns: Sequence[Column]) -> list[tuple[str, it
             found.append((where, item))
     if too_long and not found:
         raise InvalidDataError(f"every row is too long, such as {too_long[0]}", remedy="shorten them")
-    _note_too_long(table, too_long)
+    _note_left_out(table, too_long, "too long")
     return found
+
+
+def complete_items(table: Table, view: RowView) -> list[tuple[str, items.Item]]:
+    """Return the `located_items` of a reference set or a submission, `without_blank` ones."""
+    return without_blank(table, view, located_items(table, view.columns))
+
+
+def without_blank(
+    table: Table, view: RowView, located: Sequence[tuple[str, items.Item]]
+) -> list[tuple[str, items.Item]]:
+    """Report and leave out the items with a blank text, which validators would refuse after the fee is paid.
+
+    Raises:
+        InvalidDataError: No item is left.
+    """
+    kept = []
+    blank = []
+    for where, item in located:
+        if view.is_well_formed(item):
+            kept.append((where, item))
+        else:
+            blank.append(f"{where}, whose text is blank")
+    if blank and not kept:
+        raise InvalidDataError(f"every row of {table.name} has a blank text", remedy="fill them in")
+    _note_left_out(table, blank, "blank")
+    return kept
 
 
 def _group_kinds(table: Table, wants: Sequence[str]) -> dict[str, Kind]:
@@ -181,11 +208,19 @@ def _with_classes(table: Table, label: Column, declared: Sequence[str]) -> Colum
     return replace(label, names=(*label.names, *new))
 
 
-def _note_too_long(table: Table, reasons: Sequence[str]) -> None:
+def _with_wanted_groups(column: Column, wants: Sequence[str]) -> Column:
+    """Append the wanted names that a group column lacks, so that contributors are offered their exact spelling."""
+    if column.role != "unused" or column.kind != "category":
+        return column
+    names = dict.fromkeys([*column.names, *wanted_names(wants, {column.name})])
+    return replace(column, names=tuple(names))
+
+
+def _note_left_out(table: Table, reasons: Sequence[str], fault: str) -> None:
     for reason in reasons[:_SHOWN_ROWS]:
         table.report(f"left out {reason}")
     if len(reasons) > _SHOWN_ROWS:
-        table.report(f"left out {len(reasons) - _SHOWN_ROWS:,} more row(s) of {table.name} that are too long")
+        table.report(f"left out {len(reasons) - _SHOWN_ROWS:,} more row(s) of {table.name} that are {fault}")
 
 
 def _note_categories(table: Table, name: str, column: Column) -> set[str]:
@@ -196,7 +231,12 @@ def _note_categories(table: Table, name: str, column: Column) -> set[str]:
     spelled_out = sorted(profile.placeholders & (gaps - {""}))
     if spelled_out:
         table.report(f"column {name!r}: read as missing: {abbreviate(spelled_out)}")
-    new = sorted((profile.names | profile.placeholders).difference(column.names, gaps))
+    unknown = sorted((profile.names | profile.placeholders).difference(column.names, gaps))
+    spellings = {each: cells.respell_group(column, each) for each in unknown}
+    respelled = [f"{written} as {known}" for written, known in spellings.items() if written != known]
+    if respelled:
+        table.report(f"column {name!r}: read {abbreviate(respelled)}")
+    new = [written for written, known in spellings.items() if written == known]
     if new:
         table.report(f"column {name!r}: kept categories that the reference set lacks: {abbreviate(new)}")
     return gaps
@@ -209,7 +249,7 @@ def _to_item(columns: Sequence[Column], row: Row) -> items.Item:
 def _item_value(column: Column, value: Any) -> Any:
     """Convert a value of a `Row` to one of `items.Cells`."""
     if value is None or cells.is_open(column):
-        return value
+        return cells.respell_group(column, value)
     if isinstance(value, bytes):
         resize = images.shrink if column.kind == "image" else images.to_pixels  # an array has only one shape
         return resize(images.decode(value), column.shape)

@@ -108,6 +108,11 @@ def wanted_classes(options: Sequence[str], columns: Sequence[Column]) -> list[st
     """Return the classes that the values of `--want` ask for, known or not. Raises HydraError for a malformed one."""
     subjects = {"class"} - {column.name for column in columns}
     subjects |= {column.name for column in with_role(columns, "label")}
+    return wanted_names(options, subjects)
+
+
+def wanted_names(options: Sequence[str], subjects: set[str]) -> list[str]:
+    """Return the names that the values of `--want` ask for in any of the `subjects`. Raises HydraError."""
     conditions = wanted_conditions(options)
     named = [each.value for each in conditions if each.subject in subjects and each.comparison == "="]
     return [name for name in named if not _STRAY_SYNTAX.search(name)]

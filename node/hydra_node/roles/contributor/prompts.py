@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from hydra_node.chain.bindings.events import Revealed
+from hydra_node.datasets.audio import SAMPLE_RATE
 from hydra_node.datasets.columns import Column, abbreviate
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.items import Item
@@ -65,6 +66,7 @@ def save_prompts(session: Session, campaign: int, folder: Path, count: int, invi
         raise HydraError(f"you have answered all prompts of campaign {campaign}")
     folder.mkdir(parents=True, exist_ok=True)
     sheet = write_sheet(folder, prompts, chosen)
+    session.note(f"answers are given under the license {policy.license}. To submit them, you agree: {policy.consent}")
     if policy.instructions:
         session.note(f"the sponsor writes: {' '.join(policy.instructions.split())}")
     session.note(f"{sheet} has {len(chosen):,} of {len(prompts):,} prompts. Leave a row blank to skip it, or fill in:")
@@ -116,8 +118,11 @@ def _describe(column: Column) -> str:
     names = abbreviate(column.names, _SHOWN_CLASSES)
     if column.role == "unused":
         return f"optional, such as {abbreviate(column.names)}" if names else "an optional number"
+    if column.kind == "audio":
+        return f"the name of your recording of up to {column.shape[0] / SAMPLE_RATE:g} s, saved in the same folder"
+    if column.kind == "text":
+        return f"text of up to {column.shape[0]:,} bytes"
     return {
-        "audio": "the name of your recording, saved in the same folder",
         "image": "the name of your photo, saved in the same folder",
         "category": f"one of {names}",
         "categories": f'a list like ["a", "b"], of {names}',

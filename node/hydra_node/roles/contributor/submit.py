@@ -62,6 +62,7 @@ from hydra_node.roles.contributor.admission import Admission, find_admission
 from hydra_node.roles.participant.documents import fetch_policy
 from hydra_node.roles.participant.escrow import wait_for_committee
 from hydra_node.session.operation import if_interrupted
+from hydra_node.system.terminal import pluralize
 
 log = logging.getLogger(__name__)
 
@@ -296,7 +297,8 @@ class Submitter:
         committed = await lifecycle.wait_for(client, campaign, lambda _: self._commit_event(opening), "the commitment")
         fee = committed.fee
         verb = "committed" if kind is SubmissionCommitted else "resumed"
-        text = f"submission {submission} {verb}: {opening.item_count} items, fee {client.currency.format(fee)}"
+        count = pluralize(opening.item_count, "item")
+        text = f"submission {submission} {verb}: {count}, fee {client.currency.format(fee)}"
         self._report(kind(text, opening.cid, opening.item_count, fee, submission=submission))
         return submission
 

@@ -26,7 +26,7 @@ from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
 from hydra_node.protocol.campaigns.queue import free_unchecked_items
-from hydra_node.protocol.campaigns.reading import to_items
+from hydra_node.protocol.campaigns.reading import complete_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.view import RowView
 from hydra_node.protocol.claims import final_result
@@ -108,7 +108,7 @@ def submit(
 
 
 def _read_items(table: Table, policy: CampaignPolicy, prompts: Prompts | None) -> list[Item]:
-    return check_answers(table, prompts) if prompts else to_items(table, policy.columns)
+    return check_answers(table, prompts) if prompts else [item for _, item in complete_items(table, policy.view)]
 
 
 def _admit(client: ChainClient, campaign: int, policy: CampaignPolicy, link_key: Wallet | None) -> Admission:
@@ -204,7 +204,9 @@ def revoke(session: Session, number: int) -> None:
         f"Revoke submission {number} and delete its keys for good? Until the campaign closes, this costs the bond."
     )
     count = forget_submission(client, node.folder, node.secrets(), number)
-    text = f"submission {number} revoked; local keys deleted: {count}"
+    text = f"submission {number} revoked; later jobs and exports leave it out, but earlier ones and copies keep it"
+    if count:
+        text += f"; local keys deleted: {count}"
     session.report(Notice(text, Topic.FORGOTTEN, submission=number))
 
 

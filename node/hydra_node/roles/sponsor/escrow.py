@@ -34,7 +34,7 @@ async def serve_inputs(session: Session, number: int, report: Listener, *, wait:
         await asyncio.to_thread(WalletNode(session).hand_over, report, number)
         return
     job = await asyncio.to_thread(client.escrow.job, number)
-    if not job.ended_at:
+    if not job.started_at and not job.ended_at:
         text = f"keep this running until validators have accepted; for its state, run: hydra-node job show {number}"
         report(Notice(text, Topic.KEEP_RUNNING, job=number))
     await wait_for_replication(client, number, report)

@@ -16,6 +16,7 @@ from hydra_node.errors import HydraError
 from hydra_node.events import Notice
 from hydra_node.models import saving
 from hydra_node.models.compiler import draft_model
+from hydra_node.models.huggingface.base_model import locate
 from hydra_node.models.options import TrainingOptions
 from hydra_node.models.recipe import Task
 from hydra_node.roles.sponsor.jobs import evaluation, export, trained_model
@@ -48,16 +49,19 @@ def animals(*names, offset=0.0):
     return [{"size": SIZES[name] + n / 20 + offset, "label": name} for name in names for n in range(20)]
 
 
-def store(ipfs, source):
-    return importing.create(ipfs, source, ReadOptions(keep_unused=False), license_name="none", report=print)
+def store(ipfs, source, keep=(), license_name="none"):
+    return importing.create(
+        ipfs, source, ReadOptions(keep_unused=False, keep=keep), license_name=license_name, report=print
+    )
 
 
-def train(ipfs, model, source, job=1, steps=60):
+def train(ipfs, model, source, job=1, steps=60, *, keep=(), license_name="none"):
     """Return the model, and its loss on its own data in exact arithmetic."""
     if model not in ("mlp", "cnn"):
         model = str(save_model(model, Path(model), **(T5_TOKENS if model == "t5" else {})))
     options = TrainingOptions(steps=steps, batch=8, lr=0.02, validation_split=0)
-    spec = store_program(ipfs, draft_model(ipfs, model, store(ipfs, source), options, print), options)
+    data = store(ipfs, source, keep, license_name)
+    spec = store_program(ipfs, draft_model(ipfs, model, data, options, print), options)
     program = open_program(ipfs, spec)
     samples = open_samples(ipfs, program)
     parameters = train_single(program, *samples.split(spec)).parameters
@@ -181,3 +185,23 @@ def test_a_generator_has_the_loss_that_training_measures(ipfs, model):
     trained, loss = train(ipfs, model, write("data.json", ROWS[Task.SEQ2SEQ][:1] * 8), steps=3)
     [outcome] = measure(ipfs, [trained], Holdout("data.json", (), ReadOptions()), print)
     assert outcome.overall.score.value == pytest.approx(loss, rel=0.02)
+
+
+@pytest.mark.slow
+def test_a_weak_group_that_the_training_data_names_is_wanted(ipfs):
+    taught = [{"text": word, "label": word, "dialect": "plain"} for word in ("good", "bad")] * 10
+    trained, _ = train(ipfs, "bert", write("data.json", taught), keep=("dialect",))
+    rows = taught + [{"text": "bad", "label": "good", "dialect": "slang"}] * 10
+    [outcome] = measure(ipfs, [trained], Holdout(write("held.json", rows), ("dialect",), ReadOptions()), print)
+    assert "dialect=slang" in outcome.wants[0]
+    assert "--instructions" not in wording.campaign_options(outcome)
+
+
+@pytest.mark.slow
+def test_a_card_does_not_offer_noncommercial_data_under_the_base_models_license(ipfs):
+    taught = [{"text": word, "label": word} for word in ("good", "bad")] * 10
+    trained, _ = train(ipfs, "bert", write("data.json", taught), steps=1, license_name="CC-BY-NC-4.0")
+    export.write_folder(ipfs, trained, Path("out"), "")
+    assert '\nlicense: "other"\n' in Path("out/README.md").read_text()
+    _, origin = locate("out", print)
+    assert origin["model_license"] == "mit"

@@ -10,7 +10,7 @@ from hydra_node import Client
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.bindings.events import Accused, Allocated
 from hydra_node.chain.enums import Role
-from hydra_node.cli.commands import tokens
+from hydra_node.cli.commands import campaign, tokens
 from hydra_node.cli.console.output import Output
 from hydra_node.protocol.claims import Rewards
 from hydra_node.protocol.jobs import registration
@@ -43,3 +43,9 @@ def test_claim_recovers_a_bond_and_the_stake_of_an_ended_job(
 def test_sizes_are_shown_with_a_unit(capsys: pytest.CaptureFixture[str]) -> None:
     Output(as_json=False).details("node", {"used_bytes": 92_489_036, "quota_bytes": None})
     assert capsys.readouterr().out == "used: 92.5 MB\n"
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_a_sponsor_learns_that_its_links_cannot_record(scheme: str, capsys: pytest.CaptureFixture[str]) -> None:
+    campaign.invite(1, count=3, gateway=f"{scheme}://hydra.example.org", client=MagicMock(), output=Output())
+    assert ("no microphone" in "".join(capsys.readouterr())) == (scheme == "http")

@@ -63,6 +63,7 @@ def test_interrupted_sponsor_gets_resume_hint(
         session = MagicMock()
         session.signer.escrow.job(7).kind = Kind.CAMPAIGN
         session.signer.escrow.job(7).ended_at = 0
+        session.signer.escrow.job(7).started_at = 0
         session.signer.command = "hydra-node {} --wallet ada".format
         waiting = asyncio.create_task(follow(session, MagicMock(), Output().report, 7, wait=True))
         await reached.wait()

@@ -12,7 +12,9 @@ from hydra_node.datasets import campaign_manifest, exporting, features, images, 
 from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.table import open_table
-from hydra_node.protocol.campaigns.reading import infer_columns
+from hydra_node.gateway.data import uploads
+from hydra_node.protocol.campaigns.policy import CampaignPolicy
+from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
 from hydra_node.protocol.campaigns.view import RowView
 from tests.support.ipfs.datasets import Memory, entry_of, named_values, picture, write_files
 from tests.support.submissions import read_items
@@ -149,3 +151,30 @@ def test_dates_keep_their_seconds_and_each_file_its_order_of_day_and_month(tmp_p
         data = collected(tmp_path, reference, {"b.csv": f"day,label\n{written},cat\n,dog\n"})
         exporting.export_parquet(data, tmp_path / "out.parquet")
         assert list(map(str, pq.read_table(tmp_path / "out.parquet")["day"].to_pylist())) == [meant, "None"]
+
+
+@pytest.mark.parametrize("blank", ["", " ", "\u3000"])
+def test_a_blank_text_is_left_out_before_validators_could_refuse_it(tmp_path, capsys, blank):
+    files = {"a.csv": f"text,label\nhello,cat\n{blank},cat\nbye,dog\n"}
+    with open_table(write_files(tmp_path, files), ReadOptions(), print) as table:
+        view = RowView(infer_columns(table))
+        assert [view.text(item) for _, item in complete_items(table, view)] == ["hello", "bye"]
+    assert "line 3, whose text is blank" in capsys.readouterr().out
+
+
+def test_a_wanted_group_is_offered_and_capitals_do_not_split_it(tmp_path, capsys):
+    reference = {"a.csv": "text,label,dialect\nhello,cat,llano\nbye,dog,llano\n"}
+    submission = {"b.csv": "text,label,dialect\na,cat,Andino\nb,cat,LLANO\nc,cat,Caribe\nd,cat,\n"}
+    data = collected(tmp_path, reference, submission, wants=["dialect=andino"])
+    assert data.columns[-1].names == ("llano", "andino", "Caribe")
+    assert [row["dialect"] for row in data] == [1, 0, 2, None]
+    assert "read Andino as andino, LLANO as llano" in capsys.readouterr().out
+
+    columns = data.manifest.columns
+    policy = CampaignPolicy(
+        title="t", columns=columns, reference="", license="MIT", consent="yes", max_items=12, price_wei=1
+    )
+    assert uploads.describe_column(policy, columns[-1])["names"] == ("llano", "andino")
+    typed = items.encode(columns, {"text": "a", "label": "cat", "dialect": "Andino"})
+    (row,) = uploads.parse(policy, bytearray(uploads.HEADER.pack(0, len(typed)) + typed))
+    assert row.cells["dialect"] == "andino"

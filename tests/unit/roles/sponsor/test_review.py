@@ -22,7 +22,7 @@ from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery, submiss
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.moderation import MODEL, Moderator
 from hydra_node.roles.sponsor.campaigns.review.screening import NO_MODEL, Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
 from hydra_node.system import filesystem
 from tests.support.hub import require_model
 from tests.support.reviews import HATEFUL, deliver, save_moderator, write_recordings, write_rows
@@ -242,3 +242,12 @@ def test_the_command_plays_recordings_and_says_what_to_drop(
     (tmp_path / "aplay").chmod(0o700)
     assert "dialect: coast" in run("--submission 1 --play")
     assert np.array_equal(audio.decode((tmp_path / "heard").read_bytes()), review.items(1)[0].row["audio"])
+
+
+def test_the_sponsor_is_reminded_of_doubtful_data_until_it_decides(tmp_path: Path, ledger: ReviewStore) -> None:
+    delivery = texts(tmp_path)
+    assert "1 item that validators could not check" in describe_doubts(delivery, ledger)
+    ledger.add_comparisons(delivery, {2: SubmissionComparison(2, {}, Contradicted.OTHERS)})
+    assert "1 submission that the review marks" in describe_doubts(delivery, ledger)
+    Review(delivery, ledger).restore(2)
+    assert not describe_doubts(delivery, ledger)

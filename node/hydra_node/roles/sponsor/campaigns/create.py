@@ -24,7 +24,7 @@ from hydra_node.protocol.campaigns.policy import (
     InvalidPolicyError,
     PinnedModel,
 )
-from hydra_node.protocol.campaigns.reading import infer_columns, located_items
+from hydra_node.protocol.campaigns.reading import complete_items, infer_columns
 from hydra_node.protocol.campaigns.schedule import format_wait, settling_seconds
 from hydra_node.protocol.campaigns.wants import parse_wants
 from hydra_node.protocol.scoring_models.catalog import require_trusted
@@ -78,7 +78,7 @@ def open_campaign(session: Session, request: CampaignRequest, *, wait: bool) -> 
             sealed=request.sealed,
         )
         view = policy.view
-        places, examples = zip(*located_items(table, policy.columns), strict=True)
+        places, examples = zip(*complete_items(table, view), strict=True)
         policy = policy.replace(reference_lineage=table.lineage_of(places))
     prompts = None
     prompt_source = names.resolve(session, request.prompts)

@@ -18,7 +18,7 @@ from hydra_node.datasets.campaign_manifest import (
     no_keys,
 )
 from hydra_node.errors import HydraError
-from hydra_node.events import Busy, DatasetStored, Listener, Notice, Topic
+from hydra_node.events import Busy, DatasetStored, Listener, Note, Notice, Topic
 from hydra_node.ipfs.ipld.cid import MAX_BLOCK_BYTES, Cid
 from hydra_node.p2p.host import Host
 from hydra_node.protocol.campaigns.keys import KeyExchange
@@ -37,7 +37,7 @@ from hydra_node.roles.participant.withdrawals import (
 from hydra_node.roles.sponsor.campaigns.review.delivery import Delivery
 from hydra_node.roles.sponsor.campaigns.review.ledger import ReviewStore
 from hydra_node.roles.sponsor.campaigns.review.screening import Screening
-from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review
+from hydra_node.roles.sponsor.campaigns.review.submissions import Review, apply_review, describe_doubts
 from hydra_node.roles.sponsor.escrow import collect_refund, resumable, serve_inputs
 from hydra_node.session.config import Config
 from hydra_node.session.node import WalletNode
@@ -124,6 +124,9 @@ async def build_dataset(client: ChainClient, host: Host, campaign: int, config: 
         command = client.command(f"campaign review {campaign}")
         text = f"kept {pluralize(flagged, 'item')} flagged as hate speech or a threat; to decide, run: {command}"
         report(Notice(text, Topic.ITEMS_FLAGGED, job=campaign))
+    doubts = await asyncio.to_thread(describe_doubts, delivery, ledger)
+    if doubts and client.sender is not None and client.address == delivery.sponsor:
+        report(Note(f"{doubts}; to decide, run: {client.command(f'campaign review {campaign}')}"))
 
     cid = await asyncio.to_thread(campaign_manifest.save, host.ipfs, manifest)
     policy = await fetch_policy(client, host, campaign)

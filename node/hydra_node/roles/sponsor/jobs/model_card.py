@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import describe_consent, escape_markdown
-from hydra_node.datasets.lineage import Lineage
+from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
 from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.recipe import (
@@ -59,6 +59,14 @@ def _metrics_section(trained: TrainedModel, recipe: Recipe) -> str:
     if trained.is_own:
         lines.append("- A checkpoint that was chosen on these samples scores a little better on them than on new ones.")
     return "\n".join([*filter(None, lines), "", markdown_table(trained.curve, checkpoint)])
+
+
+def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str, str]:
+    """Return the license that the hub shows. The base model's alone would hide, say, that the data is noncommercial."""
+    without_further_conditions = {"", NO_LICENSE, "cc0-1.0", model_license.lower()}
+    if all(each.license.lower() in without_further_conditions for each in terms):
+        return {"license": model_license}
+    return {"license": "other", "base_model_license": model_license}
 
 
 def _usage(recipe: Recipe) -> str:
@@ -124,7 +132,8 @@ def render_card(
     """Return a model card in Markdown. `test_results` is a further section, from `wording.for_card`."""
     spec = trained.spec
     origin = spec.provenance
-    header = {"license": origin.model_license, "base_model": origin.model if origin.revision else ""}
+    header = _license_header(origin.model_license, origin.data_terms)
+    header["base_model"] = origin.model if origin.revision else ""
     if isinstance(recipe, TransformersRecipe):
         header |= {"library_name": "transformers", "pipeline_tag": recipe.task.traits.pipeline}
     facts = {

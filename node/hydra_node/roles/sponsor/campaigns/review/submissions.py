@@ -23,6 +23,7 @@ from hydra_node.roles.sponsor.campaigns.review.ledger import (
     ReviewStore,
     Screen,
 )
+from hydra_node.system.terminal import pluralize
 
 PAGE_ITEMS = 24
 
@@ -281,6 +282,18 @@ def apply_review(delivery: Delivery, ledger: ReviewStore) -> tuple[Manifest, Cou
     choice = [delivery.manifest.network, delivery.campaign, verdicts.left_out()]
     selection = hashlib.sha256(msgspec.json.encode(choice)).hexdigest()
     return replace(delivery.manifest, entries=tuple(entries), selection=selection), left_out
+
+
+def describe_doubts(delivery: Delivery, ledger: ReviewStore) -> str:
+    """Return why the sponsor should review the submissions about which it has decided nothing, or ""."""
+    decided = {place.submission for place in ledger.decisions(delivery.campaign)}
+    undecided = {number: entry for number, entry in delivery.entries.items() if number not in decided}
+    comparisons = ledger.comparisons(delivery)
+    if comparisons is None:
+        unchecked = sum(len(delivery.scores.of(entry.submission).unchecked) for entry in undecided.values())
+        return f"kept {pluralize(unchecked, 'item')} that validators could not check" if unchecked else ""
+    marked = [number for number, each in comparisons.items() if each.contradicts and number in undecided]
+    return f"kept {pluralize(len(marked), 'submission')} that the review marks as contradicting" if marked else ""
 
 
 def _read_verdicts(delivery: Delivery, ledger: ReviewStore) -> _Verdicts:

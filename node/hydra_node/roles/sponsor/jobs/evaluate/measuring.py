@@ -149,9 +149,9 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
             [run.rows.classes[row] for row in used], [str(run.predictions[row]) for row in used]
         )
         weak = [(conditions[each.name], each.score) for each in large if each.score.value < 1]
-    unchecked = [
-        str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, run.rows.trained)
-    ]
+    # The training data is the likely reference of the next campaign, which keeps its group columns too.
+    collected = [*run.rows.trained, *(run.training.columns if run.training else ())]
+    unchecked = [str(each) for group, _ in weak[:1] for each in group if not wanted.is_checkable(each, collected)]
     return Outcome(
         job=run.job,
         baseline=baseline.job if baseline else None,
@@ -162,7 +162,7 @@ def _outcome(test: str, parts: Sequence[Members], run: _Run, baseline: _Run | No
         worst=large[0] if large else None,
         confusion=confusion,
         balance_by=balance_by,
-        wants=wanted.suggest(weak, overall.score.value, run.rows.trained),
+        wants=wanted.suggest(weak, overall.score.value, collected),
         uncheckable=unchecked,
         warnings=warnings,
     )

@@ -94,7 +94,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         balance_by: Values for `TrainingOptions.balance_by` that would let the weakest slice count as much as the
             others. Empty if the job has used them.
         wants: Values for `CampaignRequest.wants` that ask for what the model is weakest at.
-        uncheckable: Conditions of the weakest slice on columns that a campaign may lack, such as a dialect.
+        uncheckable: Conditions of the weakest slice on columns that the training data lacks.
         warnings: What limits these results, such as test rows that were also trained on.
     """
 

@@ -69,7 +69,9 @@ def is_checkable(condition: Condition, columns: Sequence[Column]) -> bool:
         return False
     if _SYNTAX_IN_NAME.search(condition.subject) or _SYNTAX_IN_VALUE.search(condition.value):
         return False
-    return any(column.name == condition.subject and column.kind in ("category", "number") for column in columns)
+    named = [column for column in columns if column.name == condition.subject]
+    # A dataset may store a group as text, but a campaign that wants it collects it as a category.
+    return any(column.kind in ("category", "number") or column.role == "unused" for column in named)
 
 
 def _is_nested(first: Sequence[Condition], second: Sequence[Condition]) -> bool:
