@@ -59,10 +59,13 @@ def run_score(world: World, validator: ValidatorProcess, campaign: int, file: Pa
     return found
 
 
-def restart_with_stale_secret(validator: ValidatorProcess, restore_secret: Callable[[], None]) -> None:
+def restart_with_stale_secret(validator: ValidatorProcess, data: Path, restore_secret: Callable[[], None]) -> None:
     """Simulate a crash between revealing and deleting the secret, with a restart after the round has ended."""
     validator.kill()
     restore_secret()
+    # A job leaves the agenda only after its ballots are deleted, so such a crash leaves it there.
+    [agenda] = data.glob("agendas/*-serve.json")
+    agenda.write_text(json.dumps({"1": 0}))
     validator.start()
 
 
@@ -83,7 +86,8 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
 
         await honest[0].wait_for("committed")
         honest[0].kill()
-        secrets = SecretStore(world.folder / "validator-a" / "data" / "secrets")
+        data = world.folder / "validator-a" / "data"
+        secrets = SecretStore(data / "secrets")
         ((key, secret),) = secrets.pending("ballot-").items()
         honest[0].start()
 
@@ -108,7 +112,7 @@ async def test_a_campaign_is_scored_and_paid(world: World) -> None:
         assert [fees.get(world.client(name).address) for name in NAMES[3:]] == [share, share, None]
         assert len(honest[0].events("scored")) == 1, "the committed vote is not recomputed after the crash"
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the ballot")
-        await asyncio.to_thread(restart_with_stale_secret, honest[0], lambda: secrets.put(key, secret))
+        await asyncio.to_thread(restart_with_stale_secret, honest[0], data, lambda: secrets.put(key, secret))
         await eventually(lambda: not secrets.pending("ballot-"), "the deletion of the stale ballot", monitor=honest[0])
         assert (await verify(Services.create(host, sponsor_client, quiet), campaign))[1] is Opinion.HOLDS
     # The sponsor and contributors are offline, so the validators must serve the data.
