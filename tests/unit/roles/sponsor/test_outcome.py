@@ -133,3 +133,9 @@ def test_the_word_error_of_a_group_is_its_errors_over_its_words():
     slices = statistics.summarize(Metric.WORD_ERROR, parts, errors / words, 1 / words, words)
     assert [each.score.value for each in slices] == pytest.approx([0.25, 0.1, 0.4])
     assert [each.change.difference for each in slices] == pytest.approx([0.05, -0.1, 0.2])
+
+
+def test_a_few_flawless_clips_give_no_interval():
+    parts = groups.divide(range(4), [], [])
+    [overall] = statistics.summarize(Metric.WORD_ERROR, parts, np.zeros(4), None, np.ones(4))
+    assert (overall.score.value, overall.score.high) == (0, None)

@@ -68,7 +68,7 @@ def _estimate(metric: Metric, scores: Scores) -> Estimate:
     if metric is Metric.ACCURACY:
         low, high = stats.binomtest(int(scores.sum()), len(scores)).proportion_ci(CONFIDENCE, method="wilson")
         return Estimate(mean, float(low), float(high))
-    if len(scores) == 1:
+    if scores.min() == scores.max():  # an interval of no width would claim that a few flawless clips prove perfection
         return Estimate(mean, None, None)
     margin = float(stats.t.ppf((1 + CONFIDENCE) / 2, len(scores) - 1) * stats.sem(scores))
     return Estimate(mean, max(0.0, mean - margin), mean + margin)
