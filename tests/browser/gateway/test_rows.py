@@ -176,7 +176,7 @@ def test_an_answer_reaches_the_dataset_with_its_question(host: Hosted, browser: 
     campaign, link = invite(host, reference, prompts=prompts, encoder="none", language_model="none")
     page = open_page(new_phone(browser), link)
     shows(page, "#prompt", "<b>mangoes</b>")
-    page.get_by_label("Answer").fill("In December,\nwhen they are ripe.")
+    page.get_by_role("textbox", name="Answer").fill("In December,\nwhen they are ripe.")
     check_layout(page, "rows-answer")
     tap(page, "Add")
     shows(page, "#no-prompt", "answered or skipped everything")
