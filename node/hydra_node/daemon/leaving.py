@@ -43,6 +43,9 @@ def leave(session: Session) -> Departure:
         _stop_all_but_duties(session, client)
 
     remaining = locked.recover(session)
+    # The last job may have ended only just now, and nobody who is told that it has left repeats the command.
+    if not _needs_node(client):
+        _stop_all_but_duties(session, client)
     _stop_idle_validator(session, client)
     departure = _summarize(session, client, remaining)
     session.report(departure)
