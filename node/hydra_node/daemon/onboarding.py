@@ -40,6 +40,8 @@ def start_training(
         session.note(f"warning: {shortfall}")
     former_rpc = session.config.rpc
     if link:
+        if session.has_wallet:  # a hosted network's key derives from it, so joining unlocks it
+            session.given_password = _password_from_keyring(session) or session.given_password
         networks.adopt(session, link, rpc, replace=False, name=name)
     elif name:
         raise InvalidOptionError("--name needs a link", remedy="remove it")
@@ -132,13 +134,20 @@ def following_host(session: Session) -> Iterator[None]:
 
 def verified_password(session: Session) -> Password:
     """Return the password that unlocks the wallet, without asking if the keyring has it. Raises HydraError."""
+    if saved := _password_from_keyring(session):
+        return saved
+    session.unlock()
+    return session.password()
+
+
+def _password_from_keyring(session: Session) -> Password | None:
+    """Return the saved password if it unlocks the wallet, unless the user has provided one."""
     if session.given_password is None and session.config.password_file is None:
         with contextlib.suppress(HydraError):  # there is none, or it is out of date
             saved = saved_password.load(session.wallet_file.address)
             session.wallets.load(session.wallet_name, saved)
             return saved
-    session.unlock()
-    return session.password()
+    return None
 
 
 def _save_for_login(session: Session, password: Password) -> None:
