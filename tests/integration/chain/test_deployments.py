@@ -27,7 +27,7 @@ from tests.support.chain.stablecoin import USDC, deploy_stablecoin, set_blocked
 
 pytestmark = pytest.mark.smoke
 OFFER = replace(JOB, reward=20 * USDC, validator_fee=USDC)
-TERMS = replace(CAMPAIGN, bond=USDC, stranger_fee=USDC // 10)
+TERMS = replace(CAMPAIGN, price=USDC // 10, bond=USDC, stranger_fee=USDC // 10)
 
 
 @pytest.fixture(scope="module")
