@@ -40,8 +40,8 @@ def start_training(
         session.note(f"warning: {shortfall}")
     former_rpc = session.config.rpc
     if link:
-        if session.has_wallet:  # a hosted network's key derives from it, so joining unlocks it
-            session.given_password = _password_from_keyring(session) or session.given_password
+        # A hosted network's key derives from the wallet, so joining unlocks it.
+        session.given_password = _password_from_keyring(session) or session.given_password
         networks.adopt(session, link, rpc, replace=False, name=name)
     elif name:
         raise InvalidOptionError("--name needs a link", remedy="remove it")
@@ -142,7 +142,7 @@ def verified_password(session: Session) -> Password:
 
 def _password_from_keyring(session: Session) -> Password | None:
     """Return the saved password if it unlocks the wallet, unless the user has provided one."""
-    if session.given_password is None and session.config.password_file is None:
+    if session.has_wallet and session.given_password is None and session.config.password_file is None:
         with contextlib.suppress(HydraError):  # there is none, or it is out of date
             saved = saved_password.load(session.wallet_file.address)
             session.wallets.load(session.wallet_name, saved)
