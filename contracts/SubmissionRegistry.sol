@@ -34,12 +34,14 @@ struct CampaignTerms {
 /// @param itemCount The number of items that it must reveal.
 /// @param invitation The key of the invitation that it uses; zero for a stranger.
 /// @param minGuaranteed The commitment reverts unless the budget covers this many of its items.
+/// @param minUnchecked For a stranger, it also reverts unless this many fit under the cap on unchecked items.
 /// @param redemption For the first use of a link: its key's EIP-712 signature of `Redeem`.
 struct Lot {
     bytes32 commitment;
     uint32 itemCount;
     address invitation;
     uint32 minGuaranteed;
+    uint32 minUnchecked;
     bytes redemption;
 }
 
@@ -54,11 +56,13 @@ struct Invitation {
 
 /// @notice What a campaign has taken in. `submissions` and `itemCount` bound the validators' work, and never fall.
 /// @param queuedItems The items of all places in the queue.
+/// @param strangersItems The part of `queuedItems` that has no invitation.
 /// @param unrevealed The number of submissions in the state Committed.
 struct Intake {
     uint32 submissions;
     uint32 itemCount;
     uint64 queuedItems;
+    uint32 strangersItems;
     uint32 unrevealed;
 }
 
@@ -98,11 +102,13 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
     uint256 public constant MAX_CAPACITY = 4096;
     /// @dev Its eighth power times any reward fits in 256 bits.
     uint256 public constant MAX_TOTAL_ITEMS = 2 ** 20;
+    /// @dev The share of the budget that validators pay, in commit order, for strangers' items that they cannot check.
+    uint256 private constant UNCHECKED_PERCENT = 50;
     uint256 private constant STRANGER_FEE_DIVISOR = 4;
     uint256 private constant PLACE_FEE_DIVISOR = 10;
     bytes32 private constant COMMIT_TYPEHASH = keccak256(
         "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-        "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
+        "uint32 minGuaranteed,uint32 minUnchecked,uint256 nonce,uint256 deadline)"
     );
     bytes32 private constant REDEEM_TYPEHASH = keccak256("Redeem(uint256 jobId,address contributor)");
     /// @dev It names the commitment, because a reorg can give a submission's ID to another one.
@@ -396,6 +402,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         if (lot.invitation == address(0)) {
             if (_terms[jobId].invitedOnly) revert NotInvited(jobId, contributor);
             guaranteed = uint32(_takePlace(jobId, job, lot.itemCount));
+            _takeUncheckedShare(jobId, job, lot);
         } else {
             _useInvitation(jobId, contributor, lot);
             guaranteed = lot.itemCount;
@@ -406,10 +413,21 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
 
     /// @dev Adds a place at the end of the queue, and returns how many of its items the budget covers.
     function _takePlace(uint256 jobId, Job memory job, uint256 itemCount) private returns (uint256) {
-        uint256 wanted = (job.reward - job.validatorFee) / _terms[jobId].price;
-        uint256 free = Math.saturatingSub(wanted, _intakes[jobId].queuedItems);
+        uint256 free = Math.saturatingSub(_wantedItems(jobId, job), _intakes[jobId].queuedItems);
         _intakes[jobId].queuedItems += uint64(itemCount);
         return Math.min(itemCount, free);
+    }
+
+    /// @dev Only the vote shows which items are unchecked, so every stranger's item counts against the cap.
+    function _takeUncheckedShare(uint256 jobId, Job memory job, Lot memory lot) private {
+        uint256 cap = _wantedItems(jobId, job) * UNCHECKED_PERCENT / 100;
+        uint256 covered = Math.min(lot.itemCount, Math.saturatingSub(cap, _intakes[jobId].strangersItems));
+        if (covered < lot.minUnchecked) revert NotGuaranteed(lot.minUnchecked, covered);
+        _intakes[jobId].strangersItems += lot.itemCount;
+    }
+
+    function _wantedItems(uint256 jobId, Job memory job) private view returns (uint256) {
+        return (job.reward - job.validatorFee) / _terms[jobId].price;
     }
 
     function _revoke(uint256 submissionId) private {
@@ -428,8 +446,12 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         (Submission storage entry, uint256 jobId) = (_submissions[submissionId], submissionId >> 32);
         if (entry.state == SubmissionState.Committed) _intakes[jobId].unrevealed -= 1;
         (entry.state, entry.shown) = (state, false);
-        if (entry.invitation == address(0)) _intakes[jobId].queuedItems -= entry.itemCount;
-        else _invitations[jobId][entry.invitation].usedItems -= entry.itemCount;
+        if (entry.invitation == address(0)) {
+            _intakes[jobId].queuedItems -= entry.itemCount;
+            _intakes[jobId].strangersItems -= entry.itemCount;
+        } else {
+            _invitations[jobId][entry.invitation].usedItems -= entry.itemCount;
+        }
         if (entry.payer != address(0)) _settleBond(submissionId, false);
     }
 
@@ -471,7 +493,7 @@ contract SubmissionRegistry is IRegistry, Controlled, EIP712, Nonces {
         pure
         returns (bytes32)
     {
-        bytes memory signed = abi.encode(lot.commitment, lot.itemCount, lot.invitation, lot.minGuaranteed);
+        bytes memory signed = abi.encode(lot.commitment, lot.itemCount, lot.invitation, lot.minGuaranteed, lot.minUnchecked);
         return keccak256(bytes.concat(abi.encode(COMMIT_TYPEHASH, jobId, contributor), signed, abi.encode(nonce, deadline)));
     }
 

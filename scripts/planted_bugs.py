@@ -128,6 +128,7 @@ RULES = {
         "(number ** 4 - (number - 1) ** 4)": "1",
         "entry.usedItems += lot.itemCount;": "",
         "guaranteed < lot.minGuaranteed": "false",
+        "covered < lot.minUnchecked": "false",
         "guaranteed < itemCount": "false",
         " || block.timestamp < entry.revealBy": "",
         "if (entry.payer != address(0)) ": "",

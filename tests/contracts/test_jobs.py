@@ -36,7 +36,7 @@ from world import (
 TABLE = Path(__file__).parents[2] / "docs/reference/gas.md"
 COMMIT = (
     "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-    "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
+    "uint32 minGuaranteed,uint32 minUnchecked,uint256 nonce,uint256 deadline)"
 )
 REVOKE = "Revoke(uint256 jobId,bytes32 commitment)"
 ITEMS = CONTENT[1]
@@ -53,12 +53,12 @@ def submit(world, job):
     commitment = registry.commitmentOf(job, contributor, *CONTENT)
     is_link = False
     world.send("submission, invite", world.sponsor, registry.invite, job, [contributor], ITEMS, is_link)
-    lot = (commitment, ITEMS, contributor.address, 0)
+    lot = (commitment, ITEMS, contributor.address, 0, 0)
     (signature,) = sign([contributor], registry, COMMIT, job, contributor.address, *lot, 0, deadline)
     signed = (job, contributor, (*lot, b""), HYDRA, deadline, signature)
     world.send("submission, sponsored commit", world.sponsor, registry.commitFor, *signed)
     world.send(
-        "submission, commit", world.stranger, registry.commit, job, (HASH, ITEMS, ZERO_ADDRESS, ITEMS, b""), HYDRA
+        "submission, commit", world.stranger, registry.commit, job, (HASH, ITEMS, ZERO_ADDRESS, ITEMS, 0, b""), HYDRA
     )
     world.send("submission, reveal", world.sponsor, registry.reveal, job << 32 | 1, *CONTENT)
     return job << 32 | 1, job << 32 | 2

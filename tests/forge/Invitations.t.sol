@@ -100,6 +100,19 @@ contract InvitationsTest is World {
         eq(submissions.submission(submit(id, WORKER)).guaranteedItems, 0);
     }
 
+    function test_a_sponsor_cannot_use_up_the_cap_on_unchecked_items_ahead_of_a_stranger() public {
+        campaignTerms.price = PAY / 50;
+        id = openCampaign();
+        Lot memory pending = Lot(SALT, 25, address(0), 25, 25, "");
+        uint256 ahead = _commit(SPONSOR, 1, address(0), "");
+        fails(SubmissionRegistry.NotGuaranteed.selector, STRANGER);
+        submissions.commit(id, pending, FUNDS);
+        by(SPONSOR);
+        submissions.revoke(ahead);
+        by(STRANGER);
+        submissions.commit(id, pending, FUNDS);
+    }
+
     function test_a_campaign_can_refuse_strangers() public {
         campaignTerms.invitedOnly = true;
         id = openCampaign();
@@ -146,7 +159,7 @@ contract InvitationsTest is World {
 
     function _commit(address who, uint32 items, address key, bytes memory redemption) private returns (uint256) {
         by(who);
-        return submissions.commit(id, Lot(SALT, items, key, items, redemption), FUNDS);
+        return submissions.commit(id, Lot(SALT, items, key, items, 0, redemption), FUNDS);
     }
 
     function _only(address key) private pure returns (address[] memory keys) {

@@ -112,7 +112,7 @@ contract SubmissionRegistryTest is World {
         outOfRange();
         submissions.reveal(FIRST, SALT, 1, "", SALT);
         by(WORKER);
-        uint256 padded = submissions.commit(ID, Lot(commitment, 2, address(0), 0, ""), FUNDS);
+        uint256 padded = submissions.commit(ID, Lot(commitment, 2, address(0), 0, 0, ""), FUNDS);
         fails(SubmissionRegistry.CommitmentMismatch.selector);
         show(padded);
         show(FIRST);
@@ -174,9 +174,9 @@ contract SubmissionRegistryTest is World {
     function _relay(uint256 signer, uint256 deadline) private {
         bytes32 hash = keccak256(
             "Commit(uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation,"
-            "uint32 minGuaranteed,uint256 nonce,uint256 deadline)"
+            "uint32 minGuaranteed,uint32 minUnchecked,uint256 nonce,uint256 deadline)"
         );
-        hash = keccak256(abi.encode(hash, ID, person(99), SALT, 1, address(0), 0, 0, deadline));
+        hash = keccak256(abi.encode(hash, ID, person(99), SALT, 1, address(0), 0, 0, 0, deadline));
         bytes memory signed = signature(signer, "Hydra submissions", address(submissions), hash);
         by(STRANGER);
         submissions.commitFor(ID, person(99), lotOf(SALT), FUNDS, deadline, signed);

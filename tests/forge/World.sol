@@ -249,7 +249,7 @@ abstract contract World {
     }
 
     function lotOf(bytes32 commitment) internal pure returns (Lot memory) {
-        return Lot(commitment, 1, address(0), 0, "");
+        return Lot(commitment, 1, address(0), 0, 0, "");
     }
 
     function submit(uint256 id, address who) internal returns (uint256) {

@@ -30,7 +30,7 @@ SIGN = """async () => {
   const { contributor } = await import("/static/wallet.js");
   const { chain } = await (await fetch("/data/campaigns")).json();
   const lot = { commitment: `0x${"0".repeat(64)}`, itemCount: 12, invitation: chain.registry, minGuaranteed: 12 };
-  return contributor(chain).signCommit(1, { ...lot, nonce: 0, deadline: 1 });
+  return contributor(chain).signCommit(1, { ...lot, minUnchecked: 12, nonce: 0, deadline: 1 });
 }"""
 
 

@@ -15,7 +15,7 @@ from hydra_node.chain.bindings.structs import Lot
 from hydra_node.chain.contracts import actions, lifecycle
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.protocol.campaigns.invitations import invitations
-from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, has_place
+from hydra_node.protocol.campaigns.queue import expire_overdue, free_items, free_unchecked_items, has_place
 from hydra_node.roles.contributor.submit import Opening, new_opening
 from hydra_validator.campaign.payloads import reveals_of
 from hydra_validator.scoring.pay import Claim, divide
@@ -40,22 +40,29 @@ class Play:
         self.owners: dict[int, ChainClient] = {}
         self.unrevealed: dict[int, Opening] = {}
         self.guaranteed: dict[int, int] = {}  # items, by submission
+        self.unchecked: dict[int, int] = {}  # those that are covered even if nobody's items can be checked
 
     def commit(self) -> None:
         who, count = self.draw.choice(self.people), self.draw.randint(1, TERMS.max_items)
         expire_overdue(self.sponsor, self.campaign)
         invitation = invitations(self.history, self.campaign).get(who.address)
         key, shown = ZERO_ADDRESS, min(count, free_items(self.history, self.campaign))
+        unchecked = min(count, free_unchecked_items(self.history, self.campaign))
         if invitation and invitation.room:
             key = who.address
-            count = shown = min(count, invitation.room)
+            count = shown = unchecked = min(count, invitation.room)
         opening = new_opening(who, self.campaign, who.address, (self.draw.randbytes(32), count, "bafy"), bytes(32))
+        lot = Lot(opening.commitment, count, key, shown, unchecked, b"")
         with pytest.raises(RevertedError, match="covers only"):
-            who.submissions.commit(self.campaign, Lot(opening.commitment, count, key, shown + 1, b""), JOB.reward)
-        receipt = who.submissions.commit(self.campaign, Lot(opening.commitment, count, key, shown, b""), JOB.reward)
+            who.submissions.commit(self.campaign, replace(lot, min_guaranteed=shown + 1), JOB.reward)
+        if key == ZERO_ADDRESS:
+            with pytest.raises(RevertedError, match="covers only"):
+                who.submissions.commit(self.campaign, replace(lot, min_unchecked=unchecked + 1), JOB.reward)
+        receipt = who.submissions.commit(self.campaign, lot, JOB.reward)
         number = receipt.event(Committed).submission_id
         assert who.submissions.submission(number).guaranteed_items == shown
         self.owners[number], self.unrevealed[number], self.guaranteed[number] = who, opening, shown
+        self.unchecked[number] = min(shown, unchecked)
 
     def reveal(self) -> None:
         if self.unrevealed:
@@ -103,6 +110,10 @@ class Play:
         for reveal, purchase in zip(reveals, bought, strict=True):
             assert purchase.amount >= self.guaranteed[reveal.id] * TERMS.price
             assert purchase.amount >= (reveal.item_count - len(purchase.unpaid)) * TERMS.price
+
+        all_unchecked = [claim._replace(unchecked=range(len(claim.buckets))) for claim in claims]
+        for reveal, purchase in zip(reveals, divide(BUDGET, TERMS.price, all_unchecked), strict=True):
+            assert purchase.amount >= self.unchecked[reveal.id] * TERMS.price
 
 
 def test_no_later_action_lowers_a_guarantee(tmp_path: Path) -> None:

@@ -80,4 +80,4 @@ def begin_training(member: ChainClient, job_id: int) -> None:
 
 def stranger_lot(commitment: bytes, item_count: int = CAMPAIGN.max_items) -> Lot:
     """Return what an uninvited contributor commits to."""
-    return Lot(commitment, item_count, ZERO_ADDRESS, 0, b"")
+    return Lot(commitment, item_count, ZERO_ADDRESS, 0, 0, b"")

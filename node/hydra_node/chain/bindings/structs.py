@@ -175,6 +175,7 @@ class Lot:
     item_count: int
     invitation: str
     min_guaranteed: int
+    min_unchecked: int
     redemption: bytes
 
 
@@ -183,6 +184,7 @@ class Intake:
     submissions: int
     item_count: int
     queued_items: int
+    strangers_items: int
     unrevealed: int
 
 

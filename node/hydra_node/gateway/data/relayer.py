@@ -119,6 +119,7 @@ class Relayed(Opening):
     sealed: int
     created_at: int
     invitation: str
+    min_unchecked: int
     redemption: bytes
     max_fee: int = 0
     gas: int = 0
@@ -128,7 +129,9 @@ class Relayed(Opening):
     @property
     def lot(self) -> Lot:
         """What is committed. All of its items must be guaranteed."""
-        return Lot(self.commitment, self.item_count, self.invitation, self.item_count, self.redemption)
+        return Lot(
+            self.commitment, self.item_count, self.invitation, self.item_count, self.min_unchecked, self.redemption
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,6 +344,7 @@ class Relayer:
             sealed=int(policy.sealed),
             created_at=self.now,
             invitation=lot.invitation,
+            min_unchecked=lot.min_unchecked,
             redemption=redemption,
         )
         authorization = commit_authorization(self.client, campaign, account, lot)

@@ -156,7 +156,12 @@ class DataApi:
                 commits = history.find(Committed, job_id=campaign, contributor=account)
                 has_finished = any(each.invitation == link_key for each in commits)
                 return {"invited": True, "room": 0} if has_finished else {"refusal": str(error)}
-            return {"invited": found.invitation is not None, "room": found.room, "min_items": found.min_items}
+            return {
+                "invited": found.invitation is not None,
+                "room": found.room,
+                "unchecked": found.unchecked,
+                "min_items": found.min_items,
+            }
 
         async with self._workers:
             return web.json_response(await asyncio.to_thread(describe))

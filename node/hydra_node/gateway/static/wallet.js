@@ -7,7 +7,7 @@ import { t } from "./words.js";
 const [KEY, PAYOUT, CONNECTED] = ["hydra-key", "hydra-payout", "hydra-wallet"];
 const COMMIT_FIELDS =
   "uint256 jobId,address contributor,bytes32 commitment,uint32 itemCount,address invitation," +
-  "uint32 minGuaranteed,uint256 nonce,uint256 deadline";
+  "uint32 minGuaranteed,uint32 minUnchecked,uint256 nonce,uint256 deadline";
 const store = viem.createStore();
 const changed = () => dispatchEvent(new Event("hydra-wallet"));
 const fields = (text) =>
@@ -142,8 +142,8 @@ function createSigner(chain, connected, payout) {
       const message = { jobId, contributor: address };
       return linkKey.signTypedData(typed(domain, "Redeem", "uint256 jobId,address contributor", message));
     },
-    async signCommit(jobId, { commitment, itemCount, invitation, minGuaranteed, nonce, deadline }) {
-      const lot = { commitment, itemCount, invitation, minGuaranteed };
+    async signCommit(jobId, { commitment, itemCount, invitation, minGuaranteed, minUnchecked, nonce, deadline }) {
+      const lot = { commitment, itemCount, invitation, minGuaranteed, minUnchecked };
       return sign(typed(domain, "Commit", COMMIT_FIELDS, { jobId, contributor: address, ...lot, nonce, deadline }));
     },
     async signRevocation(jobId, commitment) {

@@ -26,7 +26,7 @@ from hydra_node.protocol.campaigns.policy import MIN_REFERENCE
 from hydra_node.protocol.campaigns.view import RowView
 
 UNCHECKED_PERCENT = 50
-"""The most that strangers' unchecked items earn together, in percent of the budget."""
+"""The most that strangers' unchecked items earn together, in percent of the budget, as in the registry."""
 MIN_TAKES = 3
 """The recordings of a transcript that the reference needs for it to be a class."""
 OTHER_TRANSCRIPT = 0

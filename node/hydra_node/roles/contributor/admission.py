@@ -27,12 +27,14 @@ class Admission:
         invitation: None for a stranger.
         room: The most items in one submission.
         guaranteed: How many of them the budget covers. A commitment fails if fewer of its items are covered by then.
+        unchecked: How many of those are covered even if validators cannot check them. A commitment insists on this too.
         redemption: A link's signature of `redemption_message`.
     """
 
     invitation: CampaignInvitation | None
     room: int
     guaranteed: int
+    unchecked: int
     redemption: bytes = b""
 
     @property
@@ -63,7 +65,8 @@ class Admission:
         """Return the argument of the registry's `commit`. Raises HydraError."""
         self.require_room(item_count)
         key = self.invitation.key if self.invitation else ZERO_ADDRESS
-        return Lot(commitment, item_count, key, min(item_count, self.guaranteed), self.redemption)
+        min_guaranteed, min_unchecked = min(item_count, self.guaranteed), min(item_count, self.unchecked)
+        return Lot(commitment, item_count, key, min_guaranteed, min_unchecked, self.redemption)
 
 
 def find_admission(
@@ -98,20 +101,21 @@ def find_admission(
         raise HydraError(f"campaign {campaign} is full")
     if invitation:
         room = min(room, invitation.room)
-        return Admission(invitation, room, guaranteed=room)
+        return Admission(invitation, room, guaranteed=room, unchecked=room)
     if terms.invited_only:
         raise HydraError(
             f"campaign {campaign} is by invitation only, and you have none with room left",
             remedy=f"ask its sponsor for a link, or to invite {contributor}",
         )
     guaranteed = min(room, free_items(history, campaign))
+    unchecked = min(guaranteed, free_unchecked_items(history, campaign))
     if policy and _checks_nothing(policy):
-        guaranteed = min(guaranteed, free_unchecked_items(history, campaign))
+        guaranteed = unchecked
     if beyond_budget:
-        return Admission(None, room, guaranteed)
+        return Admission(None, room, guaranteed, unchecked)
     if guaranteed < MIN_ITEMS:
         raise HydraError(f"the budget of campaign {campaign} is taken by those who came first")
-    return Admission(None, guaranteed, guaranteed)
+    return Admission(None, guaranteed, guaranteed, unchecked)
 
 
 def _checks_nothing(policy: CampaignPolicy) -> bool:
@@ -145,6 +149,7 @@ def commit_authorization(client: ChainClient, campaign: int, contributor: str, l
         ("itemCount", "uint32", lot.item_count),
         ("invitation", "address", lot.invitation),
         ("minGuaranteed", "uint32", lot.min_guaranteed),
+        ("minUnchecked", "uint32", lot.min_unchecked),
         ("nonce", "uint256", client.submissions.nonces(contributor)),
         ("deadline", "uint256", client.escrow.job(campaign).work_end),
     ]

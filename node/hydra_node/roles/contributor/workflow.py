@@ -25,7 +25,6 @@ from hydra_node.protocol.campaigns.documents import download_policy, download_sc
 from hydra_node.protocol.campaigns.languages import others_among
 from hydra_node.protocol.campaigns.policy import CampaignPolicy
 from hydra_node.protocol.campaigns.prompts import Prompts, download_prompts
-from hydra_node.protocol.campaigns.queue import free_unchecked_items
 from hydra_node.protocol.campaigns.reading import complete_items
 from hydra_node.protocol.campaigns.schedule import expected_pay_at, format_wait, has_closed
 from hydra_node.protocol.campaigns.view import RowView
@@ -143,7 +142,7 @@ def _prospects(
         yield f"you are invited for {invitation.room:,} more items, and earn at most {most} in all, bonuses included"
     else:
         yield "you are not invited: bonuses for wanted groups and rare items go to invited contributors only"
-        unchecked = free_unchecked_items(client.history, campaign)
+        unchecked = admission.unchecked
         if unchecked < guaranteed:
             yield (
                 f"but only {unchecked:,} are covered if validators cannot check them, as in thin classes and further "

@@ -98,7 +98,7 @@ def test_submission_violating_the_policy_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(HydraError, match="26 items"):
         prepare(POLICY, save(tmp_path / "many.npz", count=26))
     with pytest.raises(HydraError, match="too few to earn a reward"):
-        Admission(invitation=None, room=25, guaranteed=25).require_room(11)
+        Admission(invitation=None, room=25, guaranteed=25, unchecked=25).require_room(11)
     with pytest.raises(InvalidDataError):
         prepare(POLICY, save(tmp_path / "large.npz", side=3))
     with pytest.raises(InvalidDataError):
@@ -160,6 +160,7 @@ def test_a_strangers_guarantee_ends_at_the_cap_if_no_item_can_be_checked() -> No
     history.emit(Revealed, job_id=1, submission_id=1)
     with_numeric_label = POLICY.replace(columns=(POLICY.columns[0], Column(name="age", kind="number", role="label")))
     assert find_admission(history, 1, "ada", policy=POLICY).room == 70
+    assert find_admission(history, 1, "ada", policy=POLICY).lot(bytes(32), 60).min_unchecked == 20
     assert find_admission(history, 1, "ada", policy=with_numeric_label).room == 20
     prompts = PostedPrompts(columns=(POLICY.columns[0].name,), cid="", count=50)
     with_prompts = POLICY.replace(prompts=prompts, reference_counts=(100,))

@@ -56,15 +56,17 @@ export function showAdmission(campaign, admission) {
 /** Throw if the `lot` that is to be signed has worse conditions than the visitor was `shown`. */
 export function requireAsShown(shown, lot, itemCount) {
   const hasLostInvitation = shown.invited && BigInt(lot.invitation) === 0n;
-  if (hasLostInvitation || lot.minGuaranteed !== itemCount) {
+  const hasLostCover = lot.minUnchecked < Math.min(itemCount, shown.unchecked);
+  if (hasLostInvitation || hasLostCover || lot.minGuaranteed !== itemCount) {
     throw new Error(t("The terms have just changed. Read them above, and submit again."));
   }
 }
 
-function describe({ refusal, invited, room }) {
+function describe({ refusal, invited, room, unchecked }) {
   if (room === 0) return t("You have given all that this campaign takes from you. Thank you.");
   if (refusal) return t("You cannot submit: {reason}.", { reason: translateMessage(refusal) });
   if (invited) return t("You are invited. This pay is guaranteed for up to {room} items.", { room });
   const guarantee = t("If you submit now, this pay is guaranteed for up to {room} items.", { room });
-  return `${guarantee} ${t("Items that the validators cannot check are paid only while half of the budget lasts.")}`;
+  if (unchecked === room) return guarantee;
+  return `${guarantee} ${t("That falls to {unchecked} if the validators cannot check your items.", { unchecked })}`;
 }
