@@ -44,40 +44,34 @@ validation:
 not_in_nav: decisions/0*.md  # listed in decisions/index.md
 nav:
   - Home: index.md
+  - On this machine:
+      - how-to/install.md
+      - how-to/train-locally.md
+      - how-to/fine-tune.md
+      - how-to/evaluate.md
+      - how-to/python.md
+  - With a group:
+      - how-to/host.md
+      - how-to/volunteer.md
+      - how-to/sponsor-a-job.md
+      - how-to/collect-data.md
+      - how-to/contribute-data.md
+      - how-to/review.md
+      - how-to/dashboard.md
+      - how-to/run-a-gateway.md
+      - how-to/compute-on-a-phone.md
+      - how-to/pytorch-loop.md
+      - how-to/troubleshooting.md
+      - how-to/leave.md
+  - On a public chain:
+      - how-to/testnet.md
+      - how-to/run-a-validator.md
+      - how-to/run-a-node.md
   - Tutorials:
       - tutorials/quickstart.md
       - tutorials/walkthrough.md
       - tutorials/fairer-model.md
       - tutorials/speech.md
-  - How-to guides:
-      - how-to/install.md
-      - how-to/windows-and-macos.md
-      - how-to/contribute-data.md
-      - how-to/volunteer.md
-      - how-to/compute-on-a-phone.md
-      - how-to/run-a-trainer.md
-      - how-to/run-a-node.md
-      - how-to/recover.md
-      - how-to/run-a-gateway.md
-      - how-to/train-locally.md
-      - how-to/fine-tune.md
-      - how-to/watch-training.md
-      - how-to/python.md
-      - how-to/custom-model.md
-      - how-to/sponsor-a-job.md
-      - how-to/verify-a-job.md
-      - how-to/evaluate.md
-      - how-to/prompts.md
-      - how-to/review.md
-      - how-to/run-a-validator.md
-      - how-to/pytorch-loop.md
-      - how-to/reproducible-training.md
-      - how-to/dashboard.md
-      - how-to/host.md
-      - how-to/testnet.md
-      - how-to/ipfs.md
-      - how-to/leave.md
-      - how-to/faq.md
   - Reference:
       - reference/cli.md
       - reference/api.md

@@ -113,7 +113,7 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
 
 def test_first_training_job(host: Hosted, newcomer: tuple[Path, int]) -> None:
     folder, count = newcomer
-    (training,) = documented_commands("how-to/run-a-trainer.md", "Start training")[:1]
+    (training,) = documented_commands("how-to/volunteer.md", "Train in a terminal")[:1]
     job = ("job", "create", "--model=cnn", "--data", save(folder / "own.npz", 0, 200), "--reward", "20 HYDRA")
     with started(host.home, *job, "--steps", "2", "--min-trainers", "1") as sponsor:
         number = until(sponsor.stdout, "job_created")[-1]["job"]
