@@ -71,7 +71,8 @@ def invite(
         _show_invitation(output, made)
     if gateway.startswith("http:") and not output.as_json:
         output.note(
-            "phones give this page no microphone, because it is not encrypted. To collect speech, serve it with HTTPS "
+            "phones give this page no microphone, because it is not encrypted. To give speech, people record with "
+            "their phone's own app and pick the file. To record on the page, serve it with HTTPS "
             "(see: host start --public-url), and put that address in place of the one in each link"
         )
 

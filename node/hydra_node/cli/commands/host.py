@@ -161,8 +161,11 @@ def _show_invitation(output: Output, invitation: InvitationLinks) -> None:
         f"Phones open {invitation.page_link}"
     )
     if not invitation.page_link.startswith("https:"):
-        text += "\nThat page is not encrypted, so it suits only a local network, and gets no microphone;"
-        text += " for HTTPS, see --public-url."
+        text += (
+            "\nThat page is not encrypted, so it suits only a local network, and gets no microphone. To give speech, "
+            "people record with their phone's own app and pick the file. To record on the page, "
+            'follow "Give phones HTTPS" in docs/how-to/host.md.'
+        )
     output.event("invitation", text, **asdict(invitation))
     if not output.as_json:
         segno.make_qr(invitation.page_link).terminal(compact=True)

@@ -48,7 +48,7 @@ from hydra_node.ipfs.errors import StorageError
 from hydra_node.ipfs.ipld import unixfs
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.p2p.host import Host
-from hydra_node.p2p.tasks import race
+from hydra_node.p2p.tasks import in_background, race
 from hydra_node.protocol.campaigns.custody import wait_until_held
 from hydra_node.protocol.campaigns.documents import campaign_terms, download_scores
 from hydra_node.protocol.campaigns.keyring import KEYS_FOLDER, KeyRecord, KeyRing
@@ -140,9 +140,15 @@ def commitment_of(client: ChainClient, campaign: int, contributor: str, revealed
 
 
 REPAIR_INTERVAL = 0.5
+EXPLAIN_WAIT_AFTER = 30.0  # seconds
 _OFFLINE_HINT = (
     "the bond and reward are lost unless validators can fetch your data; "
     "to serve it, run: hydra-node volunteer start --no-train"
+)
+_WAITING_HINT = (
+    "too few validators have fetched your data so far; they may be offline or busy, so tell whoever runs them. "
+    "This waits until they have it or the campaign ends. To wait in the background instead, "
+    "press Ctrl-C and run: hydra-node volunteer start --no-train"
 )
 
 
@@ -374,9 +380,15 @@ class Submitter:
     async def _serve(self, submission: int) -> None:
         """Provide the data until a quorum holds it, or until a vote has decided without waiting for that."""
 
+        async def explain_wait() -> None:
+            # There is no timeout, because a contributor that gave up would lose its bond.
+            await asyncio.sleep(EXPLAIN_WAIT_AFTER)
+            self._report(Notice(_WAITING_HINT, Topic.DELAYED, submission=submission))
+
         async def until_held() -> None:
             find_peers = partial(committee_peers, self._client, self._campaign)
-            await wait_until_held(self._host, self._client, submission, find_peers)
+            async with in_background(explain_wait()):
+                await wait_until_held(self._host, self._client, submission, find_peers)
             text = "the validators hold the data, so you may go offline; collect the bond and reward later with: "
             self._report(Notice(text + self._client.command("claim"), Topic.REPLICATED, submission=submission))
 

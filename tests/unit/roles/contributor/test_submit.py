@@ -1,5 +1,6 @@
 """Rerunning a submission resumes it on any machine, but only in the same deployment and until it is revoked."""
 
+import asyncio
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -14,6 +15,7 @@ from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.wallet.keystore import Wallet
 from hydra_node.chain.wallet.secrets import SecretStore
 from hydra_node.datasets import items
+from hydra_node.events import Event
 from hydra_node.ipfs.ipld.unixfs import cid_of
 from hydra_node.roles.contributor import submit
 from hydra_node.roles.contributor.submit import PreparedSubmission, Submitter
@@ -93,3 +95,22 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
 
     assert await submitter.contribute(PreparedSubmission(b"", bytes(32), 1), wait=False) == 2
     assert client.submissions.reveal.call_args.args[0] == 2
+
+
+async def test_a_wait_for_absent_validators_is_explained_and_goes_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    validators_are_back, campaign_ends = asyncio.Event(), asyncio.Event()
+    monkeypatch.setattr(submit, "EXPLAIN_WAIT_AFTER", 0)
+    monkeypatch.setattr(submit, "wait_until_held", lambda *_: validators_are_back.wait())
+    monkeypatch.setattr(lifecycle, "wait_for", lambda *_: campaign_ends.wait())
+    reported: asyncio.Queue[Event] = asyncio.Queue()
+    submitter = Submitter(MagicMock(), MagicMock(command=str), SecretStore(tmp_path), 1, reported.put_nowait)
+
+    async with asyncio.timeout(10):
+        serving = asyncio.create_task(submitter._serve(5))
+        assert "volunteer start --no-train" in (await reported.get()).message
+        assert not serving.done()
+        validators_are_back.set()
+        await serving
+    assert "you may go offline" in reported.get_nowait().message
