@@ -36,6 +36,7 @@ SUITES = (
     Suite("commands", ("tests/integration/cli",), parts=2),
     Suite("api", ("tests/integration/client", "tests/integration/swarm")),
     Suite("documents", ("tests/integration/docs",)),
+    Suite("readme", ("tests/integration/docs/test_readme.py",)),
     Suite("speech", ("tests/integration/docs/test_speech.py",)),
     Suite("finetune", ("tests/integration/finetune",), parts=2, splits_files=True),
     Suite("compute", ("tests/integration/compute",), parts=2, splits_files=True),

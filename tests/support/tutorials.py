@@ -14,8 +14,12 @@ from tests.support.paths import ROOT
 
 def blocks_of(tutorial: str) -> list[list[str]]:
     """Return the commands in each of a tutorial's bash blocks."""
-    page = (ROOT / "docs" / "tutorials" / tutorial).read_text(encoding="utf-8")
-    blocks = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)
+    return blocks_in(ROOT / "docs" / "tutorials" / tutorial)
+
+
+def blocks_in(page: Path) -> list[list[str]]:
+    """Return the commands in each of a page's bash blocks."""
+    blocks = re.findall(r"```bash\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     return [block.replace("\\\n", "").splitlines() for block in blocks]
 
 

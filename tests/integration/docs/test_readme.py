@@ -1,0 +1,173 @@
+"""Run the README's commands as printed: a first model, then a hosted network with a member and a phone."""
+
+import contextlib
+import csv
+import os
+import re
+import subprocess
+import sys
+from collections import defaultdict
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import pytest
+from playwright.sync_api import Page
+
+from hydra_node.devnet.chains import free_port
+from hydra_node.hosting.folder import HostFolder, HostOptions
+from tests.support.commands import PASSWORD, run_in
+from tests.support.gateway import new_phone, open_page, phone_browser, shows, submit
+from tests.support.hub import require_model
+from tests.support.paths import ROOT
+from tests.support.tutorials import blocks_in
+
+README = ROOT / "README.md"
+BLOCKS = [[line.partition(" #")[0].strip() for line in block] for block in blocks_in(README)]
+# A further block fails here, until a test runs it.
+SET_UP, TRAIN_LOCALLY, HOST, JOIN, TRAIN_TOGETHER, COLLECT, FINISH = BLOCKS
+NOT_RUN = {
+    "git clone URL hydra && cd hydra",
+    # These are parts of `make verify`.
+    "make demo",
+    "make test",
+    # tests/toolchain/test_base_install.py covers the base installation.
+    "python3 -m venv .venv",
+    "pip install .",
+}
+ACTIVATE = ". .venv/bin/activate"
+BASE_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+LABELS = ("delivery", "login", "praise")
+# Which of each label's texts go where.
+IN_FILE, ON_PHONE, UNSEEN = slice(0, 18), slice(18, 22), slice(22, 27)
+CLASSIFY = """
+import sys, transformers
+folder, *texts = sys.argv[1:]
+print(*(answer["label"] for answer in transformers.pipeline("text-classification", folder)(texts)))
+assert "hydra_node" not in sys.modules
+"""
+Texts = dict[str, list[str]]
+"""Support requests by their label."""
+
+
+@dataclass
+class Terminal:
+    """A reader's shell in an installed `checkout`. Hydra is on its path only after the activation."""
+
+    checkout: Path
+    _prelude: list[str] = field(default_factory=list)
+
+    @property
+    def home(self) -> Path:
+        return self.checkout / "home"
+
+    def run(self, commands: list[str]) -> str:
+        """Run commands, answer yes to their questions, and return what they print."""
+        environment = os.environ | {"HYDRA_HOME": str(self.home), "HYDRA_PASSWORD": PASSWORD, "PATH": os.defpath}
+        # The computers share one processor, so none may take all of it, or give way to the others.
+        environment |= {"OMP_NUM_THREADS": "1", "HYDRA_THREADS": "1", "HYDRA_BUSY_LIMIT": "1"}
+        printed = ""
+        for command in commands:
+            if command in NOT_RUN:
+                continue
+            done = subprocess.run(
+                ["bash", "-ec", "\n".join([*self._prelude, command])],
+                cwd=self.checkout,
+                env=environment,
+                input="y\n" * 3,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                check=False,
+            )
+            print(f"$ {command}\n{done.stdout}")  # pytest shows this only if the test failed
+            assert done.returncode == 0, command
+            printed += done.stdout
+            if command == ACTIVATE:
+                self._prelude.append(command)
+        return printed
+
+
+def open_terminal(checkout: Path) -> Terminal:
+    checkout.mkdir()
+    (checkout / ".venv").symlink_to(ROOT / ".venv")
+    return Terminal(checkout)
+
+
+@pytest.fixture
+def texts() -> Texts:
+    by_label: Texts = defaultdict(list)
+    with (ROOT / "examples/demo/requests.csv").open(encoding="utf-8", newline="") as file:
+        for row in csv.DictReader(file):
+            by_label[row["label"]].append(row["text"])
+    return by_label
+
+
+@pytest.fixture
+def reader(tmp_path: Path, texts: Texts) -> Terminal:
+    """The terminal of somebody who has run `make demo`, and has a tickets.csv."""
+    require_model(BASE_MODEL)
+    terminal = open_terminal(tmp_path / "reader")
+    rows = [(text, label) for label in LABELS for text in texts[label][IN_FILE]]
+    with (terminal.checkout / "tickets.csv").open("w", encoding="utf-8", newline="") as file:
+        csv.writer(file).writerows([("text", "label"), *rows])
+    return terminal
+
+
+def accuracy_without_hydra(model: Path, texts: Texts) -> float:
+    labels = {text: label for label in LABELS for text in texts[label][UNSEEN]}
+    answers = subprocess.check_output([sys.executable, "-c", CLASSIFY, model, *labels], text=True).split()
+    return sum(answer == label for answer, label in zip(answers, labels.values(), strict=True)) / len(labels)
+
+
+def give_texts(page: Page, texts: Texts) -> None:
+    for label in LABELS:
+        page.get_by_label("Label of what you add next").select_option(label=label)
+        page.get_by_label("Texts, one per line").fill("\n".join(texts[label][ON_PHONE]))
+        page.get_by_role("button", name="Add texts").tap()
+    shows(page, "#count", "12 added")
+    submit(page)
+
+
+def test_no_command_goes_untested() -> None:
+    printed = {command for block in BLOCKS for command in block}
+    assert set(SET_UP) <= NOT_RUN <= printed
+    assert README.read_text(encoding="utf-8").count("```") == 2 * len(BLOCKS), "a block is not marked as bash"
+
+
+def test_a_first_model_takes_three_commands() -> None:
+    until_installed = SET_UP[: SET_UP.index("make demo") + 1]
+    assert len(until_installed + TRAIN_LOCALLY) <= 3
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_own_data_becomes_a_model_without_a_wallet(reader: Terminal, texts: Texts) -> None:
+    assert "logistic regression" in reader.run(TRAIN_LOCALLY)
+    assert accuracy_without_hydra(reader.checkout / "my-model", texts) >= 0.8
+    assert list(reader.home.glob("keystore/*")) == []
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1800)
+def test_a_group_trains_on_what_a_phone_gave(reader: Terminal, texts: Texts, tmp_path: Path) -> None:
+    member = open_terminal(tmp_path / "member")
+    # A host remembers its options. These keep it from fixed ports, from the router and from the next boot.
+    options = HostOptions(address="127.0.0.1", port=free_port(), page_port=free_port(), at_boot=False)
+    HostFolder(reader.home / "host").save_options(options)
+    with phone_browser() as browser, contextlib.ExitStack() as stack:
+        stack.callback(run_in, reader.home, "host", "stop")
+        for terminal in (reader, member):
+            stack.callback(run_in, terminal.home, "volunteer", "stop")
+
+        link = re.findall(r"hydra://join/\S+", reader.run(HOST))[0]
+        member.run([command.replace("hydra://join/LINK", link) for command in JOIN])
+        reader.run(TRAIN_TOGETHER)
+
+        invitation = re.findall(r"http://\S+#invite=\S+", reader.run(COLLECT))[0]
+        page = open_page(new_phone(browser), invitation)
+        give_texts(page, texts)
+        reader.run(FINISH)
+        shows(page, "#submitted", "HYDRA paid to")
+
+    for model in ("our-model", "our-next-model"):
+        assert accuracy_without_hydra(reader.checkout / model, texts) >= 0.8
