@@ -50,7 +50,7 @@ WINE := build/windows/.installed
 ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
-.PHONY: help demo demo-finetune test install lint verify parts test-attacks test-phones rehearsal chaos generate docs bench \
+.PHONY: help demo test install lint verify parts test-attacks test-phones rehearsal chaos generate docs bench \
 	test-hosted test-windows test-arm release clean data _python $(LINT:%=_%) _contracts _smoke _forge
 
 help:
@@ -58,11 +58,8 @@ help:
 
 # --- demos ------------------------------------------------------------------------------------------------------------
 
-demo: $(RUNTIME) $(if $(filter ganache anvil,$(CHAIN)),$(NODE) $(BROWNIE)) ## collect data and train under attack (CHAIN=embedded|ganache|anvil SEED=n)
-	$(PY) -m examples.demo --chain $(CHAIN) --seed $(SEED) --out build/demo-report.json
-
-demo-finetune: $(RUNTIME) ## fine-tune a pretrained model as a paid job (MODEL=name DATA=path ARGS=options)
-	$(PY) -m examples.demo.finetune $(if $(MODEL),--model "$(MODEL)") $(if $(DATA),--data "$(DATA)") $(ARGS)
+demo: $(RUNTIME) $(if $(filter ganache anvil,$(CHAIN)),$(NODE) $(BROWNIE)) ## buy data and train among cheats (SEED=n CHAIN=ganache), or on your own (DATA=path MODEL=name ARGS=options)
+	$(PY) -m examples.demo --chain $(CHAIN) --seed $(SEED) $(if $(DATA),--data "$(DATA)") $(if $(MODEL),--model "$(MODEL)") $(ARGS)
 
 # --- tests ------------------------------------------------------------------------------------------------------------
 

@@ -42,9 +42,10 @@ from rich.console import Console
 
 from benchmarks.support import result, trainer_cost
 from benchmarks.support.stopwatch import Stopwatch
-from examples.demo import finetune_job, program, workspace
+from examples.demo import program, workspace
 from examples.demo.cluster import SPONSOR, Cluster, Node, Outcome, with_defaults
 from examples.demo.screen import Screen
+from harness import finetune_job
 from harness.job_data import JobData, export
 from harness.plain_finetune import compare
 from hydra_node.chain.amounts import HYDRA_TOKEN

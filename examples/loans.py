@@ -1,4 +1,4 @@
-"""Write made-up loan records with a blind spot, for docs/tutorials/fairer-model.md and the demo.
+"""Write made-up loan records with a blind spot, for docs/tutorials/fairer-model.md.
 
     python examples/loans.py FOLDER
 

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from examples.demo.cluster import Cluster, Outcome
-from examples.demo.finetune_job import export_and_read, sample_origins
+from harness.finetune_job import export_and_read, sample_origins
 from hydra_node.compute.data.sampler import Sampler
 from hydra_node.compute.inputs import open_program
 from hydra_node.compute.spec import TrainingSpec

@@ -4,15 +4,14 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from examples.demo.digits import OWN
 from examples.demo.participants import CRASHING, STEPS, Part, playing
-from examples.demo.tables import BANK, NEGLECTED
 
 Report = Mapping[str, Any]
 
 MIN_HONEST_ACCEPTED = 0.90
 """Of all honest rows together."""
-MAX_ACCURACY_BEFORE = 0.40
-MIN_ACCURACY_AFTER = 0.75
+MIN_ACCURACY_AFTER = 0.85
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +57,8 @@ def _contributors(report: Report) -> Iterator[Check]:
         f"at least {MIN_HONEST_ACCEPTED:.0%} of honest rows were accepted", passed, f"{accepted} of {submitted}"
     )
     rows = report["training"]["rows"]
-    yield Check("the job's data is the bank's rows and the accepted ones", rows == sum(BANK) + accepted, f"{rows} rows")
+    passed = rows == sum(OWN.values()) + accepted
+    yield Check("the job's data is the sponsor's rows and the accepted ones", passed, f"{rows} rows")
 
 
 def _validators(report: Report) -> Iterator[Check]:
@@ -126,14 +126,13 @@ def _money(report: Report) -> Iterator[Check]:
 
 def _accuracy(report: Report) -> Iterator[Check]:
     before = report["before"]
-    accuracy = before["groups"][NEGLECTED]
-    passed = before["worst"] == NEGLECTED and accuracy <= MAX_ACCURACY_BEFORE
-    yield Check("the first model fails the group that its data lacks", passed, f"accuracy {accuracy:.1%}")
+    detail = f"{before['rare']:.1%}, against {before['common']:.1%}"
+    yield Check("the first model is weaker on the digits that it lacks", before["rare"] < before["common"], detail)
 
     after = report["after"]
-    accuracy = after["groups"][NEGLECTED]
-    yield Check("the paid model serves that group", accuracy >= MIN_ACCURACY_AFTER, f"accuracy {accuracy:.1%}")
+    passed = after["rare"] > max(before["rare"], MIN_ACCURACY_AFTER)
+    yield Check("the paid model serves that group", passed, f"from {before['rare']:.1%} to {after['rare']:.1%}")
     detail = f"from {before['overall']:.1%} to {after['overall']:.1%}"
     yield Check("the accuracy over all groups rose", after["overall"] > before["overall"], detail)
     # An evaluation warns of every test row that it finds in the training data.
-    yield _nobody("nobody trained on the test set", before["warnings"] + after["warnings"])
+    yield _nobody("nobody trained on the test set", after["warnings"])

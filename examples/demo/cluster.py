@@ -24,6 +24,7 @@ from hydra_node.chain.contracts.deploy import Funds, Parameters, deploy, fund
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Kind, Role
 from hydra_node.chain.rpc.client import Rpc
+from hydra_node.chain.rpc.clock import chain_time, wait_until
 from hydra_node.chain.tx.sender import Sender
 from hydra_node.chain.wallet.keystore import Kdf, Wallet, WalletStore
 from hydra_node.devnet import chains, network_file
@@ -114,6 +115,7 @@ class Cluster(Supervisor):
         chain: str = "embedded",
         listen: str = "",
         cleanup: bool = False,
+        eager: bool = False,
         parameters: Parameters = PARAMETERS,
     ) -> AsyncIterator[Self]:
         """Start the network and fund the participants. All processes are stopped on exit.
@@ -127,6 +129,7 @@ class Cluster(Supervisor):
             chain: A key of `chains.PROGRAMS`, or the URL of a running chain with developer accounts.
             listen: HOST:PORT of the bootstrap peer; loopback by default.
             cleanup: Whether to delete the large directories of trainers and validators on exit.
+            eager: Whether the embedded chain mines each transaction on arrival, which no real chain does.
             parameters: The deployment's limits and delays.
         """
         self = cls(folder, trainers, validators, listener)
@@ -138,7 +141,7 @@ class Cluster(Supervisor):
             await stack.enter_async_context(self.running())
             bootstrap = Node("serve", env={"HYDRA_LISTEN": listen})
             await self.spawn(bootstrap, NODE, "volunteer", "start", "--no-train", "--foreground")
-            rpc_url = await self._start_chain(chain)
+            rpc_url = await self._start_chain(chain, eager=eager)
             await asyncio.to_thread(self._deploy, chain, rpc_url, [SPONSOR, *workers, *others], parameters)
             peer = await self.event("serve", "serving")
             self.env |= {"HYDRA_RPC": rpc_url, "HYDRA_BOOTSTRAP": peer["address"]}
@@ -179,6 +182,9 @@ class Cluster(Supervisor):
                 await self.spawn(node, "examples.demo.adversaries.validator", node.attack, "--stake", stake)
         for node in self.validators:
             await self.event(node.name, "staked")
+        # "Earlier" is by timestamp, which blocks may share.
+        staked_at = await asyncio.to_thread(chain_time, self.client.rpc)
+        await wait_until(self.client.rpc, staked_at + 1, self.stall_seconds)
 
     async def start_trainers(self, stake: str) -> None:
         """Start the trainers, which join the next job."""
@@ -205,11 +211,11 @@ class Cluster(Supervisor):
         """Return the peer ID by which step records name a trainer, or "" for other participants."""
         return str((self[name].last("trainer_started") or {}).get("peer", ""))
 
-    async def _start_chain(self, chain: str) -> str:
+    async def _start_chain(self, chain: str, *, eager: bool) -> str:
         """Start the chain, unless it is given by its URL, and return its URL."""
         if chain not in chains.PROGRAMS:
             return chain
-        command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain")))
+        command = chains.command(chains.ChainSpec(chain, data=private_directory(self.folder / "chain"), eager=eager))
         await self.launch("chain", command.arguments, command.environment)
         await self.until(lambda: chains.probe_chain_id(command.rpc_url), "the chain's first response")
         return command.rpc_url

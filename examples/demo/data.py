@@ -38,19 +38,23 @@ class Scenario:
     contributors: dict[str, Split]
 
 
-def digits_scenario(seed: int) -> Scenario:
-    """Split the 1,797 digits into disjoint sets, each with all ten classes."""
+def shuffled_digits(seed: int) -> Split:
+    """Return all 1,797 digits in a random order."""
     from sklearn.datasets import load_digits
 
     bunch: Any = load_digits()
-    rng = np.random.default_rng(seed)
-    order = rng.permutation(len(bunch.target))
-    images = bunch.images[order].astype(np.uint8)
-    labels = bunch.target[order].astype(np.int64)
+    order = np.random.default_rng(seed).permutation(len(bunch.target))
+    return Split(bunch.images[order].astype(np.uint8), bunch.target[order].astype(np.int64))
+
+
+def digits_scenario(seed: int) -> Scenario:
+    """Split the digits into disjoint sets, each with all ten classes."""
+    digits = shuffled_digits(seed)
     sizes = [TEST_ITEMS, REFERENCE_ITEMS, HONEST_ITEMS, HONEST_ITEMS]
     ends = np.cumsum(sizes)
     test, reference, honest_a, honest_b = (
-        Split(images[end - size : end], labels[end - size : end]) for size, end in zip(sizes, ends, strict=True)
+        Split(digits.images[end - size : end], digits.labels[end - size : end])
+        for size, end in zip(sizes, ends, strict=True)
     )
     return Scenario(test, reference, {"honest-a": honest_a, "honest-b": honest_b})
 

@@ -1,11 +1,12 @@
-"""Who works for the demo's bank, and how and when they misbehave."""
+"""Who works for the demo's post office, and how and when they misbehave."""
 
 from dataclasses import dataclass
 from enum import StrEnum, auto
 
 STEPS = 100
-CRASH_STEP = 10  # early, so that the job outlasts the restart
-CHEAT_STEP = 60
+CRASH_STEP = 10
+HOLD_STEP = 40  # from here, nothing is certified until the crashed trainer is back; the others can go 20 steps further
+CHEAT_STEP = 70
 
 
 class Part(StrEnum):
@@ -25,11 +26,11 @@ class Actor:
     attack: str = ""
 
 
-PARTNER = Actor("cooperative", Part.CONTRIBUTOR)
+PARTNER = Actor("school", Part.CONTRIBUTOR)
 CRASHING = Actor("bob", Part.TRAINER)
 PARTICIPANTS = (
     PARTNER,
-    Actor("credit-union", Part.CONTRIBUTOR),
+    Actor("library", Part.CONTRIBUTOR),
     Actor("copier", Part.CONTRIBUTOR, attack="copies"),
     Actor("liar", Part.CONTRIBUTOR, attack="wrong-labels"),
     Actor("ann", Part.TRAINER),

@@ -1,4 +1,4 @@
-"""The demo's report. The accuracies are the bank's measurements, and the rest comes from the chain and the block store.
+"""The demo's report. The accuracies are the sponsor's measurements, and the rest comes from the chain and the store.
 
 Sections that cannot be computed are listed in `missing`, and the checks that depend on them fail.
 """

@@ -1,16 +1,15 @@
 """The progress of a demo in the terminal."""
 
 import shutil
-import sys
 import sysconfig
 import time
-from collections.abc import Sequence
+from pathlib import Path
 from typing import Self
 
 from rich.console import Console, Group
 from rich.live import Live
 from rich.markup import escape
-from rich.table import Column, Table
+from rich.table import Table
 from rich.text import Text
 
 from examples.demo.participants import PARTICIPANTS
@@ -23,7 +22,6 @@ _SHOWN = ("step", "loss", "share", "accepted", "items", "campaign", "job", "roun
 _ROLES = {actor.name: actor.part.value for actor in PARTICIPANTS}
 _MILESTONES = {"job_created", "joined", "trained", "convicted", "restarted", "audited", "claimed"}
 _STEPS_PER_LINE = 10
-_PIPE_WIDTH = 1_000
 
 
 class Screen:
@@ -50,6 +48,11 @@ class Screen:
         self._print(text)
         self._refresh()
 
+    def offer_dashboard(self, folder: Path) -> None:
+        """Say how to watch the network whose files are in `folder`."""
+        self.stage("A private chain is running. To watch it in a browser, run in another terminal:")
+        self.stage(f"  {hydra_node_command()} dashboard --demo {folder}")
+
     def track(self, name: str, event: Event) -> None:
         """Show a participant's event in the live table only."""
         self._latest[name] = summarize_event(event)
@@ -71,7 +74,7 @@ class Screen:
             self._print(f"{name}: {summary}")
 
     def _print(self, text: str) -> None:
-        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}"), soft_wrap=True)
+        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {printable(text)}"), soft_wrap=True)
 
     def _refresh(self) -> None:
         if self._live is None:
@@ -86,16 +89,6 @@ def hydra_node_command() -> str:
     """Return how to run `hydra-node` in another terminal, whose PATH may lack this virtual environment."""
     script = shutil.which("hydra-node", path=sysconfig.get_path("scripts"))
     return script or terminal.shell_command(python_command("-m", "hydra_node"))
-
-
-def print_table(columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print a table unless it is empty. Its cells may quote a dataset, so they cannot control the terminal."""
-    if not rows:
-        return
-    table = Table(*(Column(name, overflow="fold") for name in columns))
-    for row in rows:
-        table.add_row(*(escape(printable(cell)) for cell in row))
-    Console(width=None if sys.stdout.isatty() else _PIPE_WIDTH).print(table)
 
 
 def summarize_event(event: Event) -> str:

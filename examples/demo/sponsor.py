@@ -1,88 +1,80 @@
-"""The demo's bank, which finds whom its model fails, buys the missing data, and pays for a new model."""
+"""The demo's post office, which finds the digits that it misreads, buys examples, and pays for a new model."""
 
-from dataclasses import replace
+import importlib
+import threading
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
+import numpy as np
 import typer
+from sklearn.linear_model import LogisticRegression
 
-from examples.demo import program
+from examples.demo import digits, program
 from examples.demo.adversaries.devnet import open_client
+from examples.demo.data import Split
 from examples.demo.participants import STEPS, Part, playing
-from hydra_node import CampaignRequest, Client, JobRequest, Outcome, PaymentOptions, TrainingOptions, events
-from hydra_node.system.filesystem import scratch_folder
+from hydra_node import CampaignRequest, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
 
-GROUP_BY = ("work",)
+WHITE = 16  # the value of the brightest pixel
 PHASE_SECONDS = 600  # ample for any machine: `TimeWarp` skips the rest of a phase once everyone has acted
 
 
 def main(
-    folder: Annotated[Path, typer.Argument(help="Holds bank.csv and test.csv, and receives the model.")],
+    folder: Annotated[Path, typer.Argument(help="Receives everybody's digits, and the model.")],
     partner: Annotated[str, typer.Argument(help="The address of the contributor to invite.")],
     seed: program.Seed = 1,
     as_json: program.AsJson = False,
 ) -> None:
     """Play the sponsor on the demo's network."""
     client = open_client(as_json=as_json)
-    records = folder / "bank.csv"
-    test = folder / "test.csv"  # never published, so nobody can train on it
-
-    before = train_alone(replace(job_request(str(records), seed), test=test, group_by=GROUP_BY))
-    program.print_event("before", results=summarize(before))
+    parts = digits.write(folder, seed)
+    program.print_event("before", results=summarize(train_alone(parts["own"], parts["test"])))
 
     wanted = CampaignRequest(
-        title="Loans to freelancers",
-        reference=records,
-        wants=before.wants,
+        title="Handwritten digits",
+        reference=folder / "own.npz",
+        columns=ReadOptions(scale=WHITE),
+        wants=[f"class={digit}" for digit in digits.RARE],
         invite=[partner],
-        reward=500,
-        items=600,
-        validator_fee=30,
+        reward=1000,
+        items=1500,
+        validator_fee=60,
         commit_seconds=PHASE_SECONDS,
         window=PHASE_SECONDS,
     )
+    # Planning the job will need this slow import, and until then this process mostly waits.
+    threading.Thread(target=importlib.import_module, args=["torch"], daemon=True).start()
     campaign = client.create_campaign(wanted, wait=True)
 
-    # "campaign:N" is the accepted rows together with the bank's own.
-    job = client.create_job(job_request(f"campaign:{campaign.number}", seed), wait=True)
-    (after,) = client.evaluate(job, test=test, group_by=GROUP_BY)
-    job.export(folder / "model")
-    program.print_event("after", results=summarize(after))
-
-
-def train_alone(request: JobRequest) -> Outcome:
-    """Train on this machine, for nothing, and return the results on the request's test set."""
-    seen: list[events.Event] = []
-    with scratch_folder("hydra-") as folder:
-        Client(on_event=seen.append).train_locally(request, folder / "model")
-    (evaluated,) = (each for each in seen if isinstance(each, events.Evaluated))
-    return msgspec.convert(evaluated.outcome, Outcome)
-
-
-def job_request(data: str, seed: int) -> JobRequest:
-    """Return the request for either model. They differ only in their `data`."""
-    trainers = len(playing(Part.TRAINER))
-    return JobRequest(
-        title="Loans, with freelancers",
+    request = JobRequest(
+        title="Reading postcodes",
         model="mlp",
-        data=data,
-        training=TrainingOptions(steps=STEPS, batch=192, lr=0.02, min_trainers=trainers, seed=seed),
+        data=f"campaign:{campaign.number}",  # the accepted images, together with the post office's own
+        training=TrainingOptions(steps=STEPS, batch=192, min_trainers=len(playing(Part.TRAINER)), seed=seed),
         reward=500,
         # So small a model is cheap to replay in full, and then no false step can reach it.
         payment=PaymentOptions(audit_rate=1.0, rate="0.005", min_stake=100, validator_fee=90, window=120),
     )
+    job = client.create_job(request, wait=True)
+    (outcome,) = client.evaluate(job, test=folder / "test.npz")  # never published, so nobody can train on it
+    job.export(folder / "model")
+    by_digit = [each.score.value for each in sorted(outcome.slices, key=lambda each: each.name)]
+    program.print_event("after", results={**summarize(by_digit), "warnings": outcome.warnings})
 
 
-def summarize(outcome: Outcome) -> dict[str, object]:
-    """Return the accuracy overall and in each group, the weakest group, and any doubts about the test set."""
-    return {
-        "rows": outcome.overall.rows,
-        "overall": outcome.overall.score.value,
-        "groups": {each.name: each.score.value for each in outcome.slices},
-        "worst": outcome.worst and outcome.worst.name,
-        "warnings": outcome.warnings,
-    }
+def train_alone(own: Split, test: Split) -> list[float]:
+    """Do what one would without Hydra, and return the test accuracy for each digit. Rare digits get more weight."""
+    model = LogisticRegression(class_weight="balanced", max_iter=1000)
+    model.fit(own.images.reshape(len(own.labels), -1) / WHITE, own.labels)
+    predicted = model.predict(test.images.reshape(len(test.labels), -1) / WHITE)
+    return [float(np.mean(predicted[test.labels == digit] == digit)) for digit in digits.TEST]
+
+
+def summarize(by_digit: Sequence[float]) -> dict[str, float]:
+    """Return the accuracy for the `common` digits, the `rare` ones and `overall`. The test set has as many of each."""
+    groups = {"common": digits.COMMON, "rare": digits.RARE, "overall": digits.COMMON + digits.RARE}
+    return {name: float(np.take(by_digit, group).mean()) for name, group in groups.items()}
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The main demo: a bank's model is unfair to freelancers, and strangers are paid to repair it.
+"""The main demo: a post office misreads two of the ten digits, and strangers are paid to repair that.
 
 The stages only start processes, wait for their events and tell what happens. The verdict comes from the report.
 """
@@ -8,25 +8,28 @@ import time
 from pathlib import Path
 from typing import Any
 
-from examples.demo import report, tables
+from examples.demo import digits, report, runnable
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
-from examples.demo.participants import CRASH_STEP, CRASHING, PARTNER, STEPS, Part, names, playing
-from examples.demo.screen import Screen, hydra_node_command
+from examples.demo.participants import CRASH_STEP, CRASHING, HOLD_STEP, PARTNER, STEPS, Part, names, playing
+from examples.demo.screen import Screen
 from examples.demo.time_warp import TimeWarp
 from hydra_node.protocol.campaigns.invitations import invitations
+from hydra_node.system import filesystem
+from hydra_node.system.processes import KILL
 from hydra_node.system.supervisor import Event, ProcessFailedError
 
 VALIDATOR_STAKE = "300 HYDRA"
 TRAINER_STAKE = "100 HYDRA"
+MODEL_FOLDER = "demo-model"
 
 
 async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, Any]:
     """Run the demo and return its report, even if a stage fails.
 
     Args:
-        folder: An empty directory for the logs and the participants' files.
+        folder: An empty directory for the logs and the participants' files. The model goes beside it.
         chain: As for `Cluster.start`.
-        seed: Determines the loan records and the initial weights.
+        seed: Determines who holds which digits, and the initial weights.
         screen: Shows the progress.
     """
 
@@ -39,10 +42,10 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
     trainers = nodes(Part.TRAINER)
     validators = nodes(Part.VALIDATOR)
     contributors = names(Part.CONTRIBUTOR)
-    screen.stage("A bank wants to predict who repays a loan. Its records are made up for this demo.")
-    async with Cluster.start(folder, trainers, validators, on_event, others=contributors, chain=chain) as cluster:
-        screen.stage("A private chain is running. To watch it in a browser, run in another terminal:")
-        screen.stage(f"  {hydra_node_command()} dashboard --demo {folder}")
+    screen.stage("A post office wants to read postcodes. The handwritten digits are real, from scikit-learn.")
+    network = Cluster.start(folder, trainers, validators, on_event, others=contributors, chain=chain, eager=True)
+    async with network as cluster:
+        screen.offer_dashboard(folder)
         failure = ""
         try:
             await find_the_gap(cluster, seed, screen)
@@ -53,6 +56,8 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
             failure = str(error)
             screen.stage(f"The demo cannot go on: {error}")
         result = await asyncio.to_thread(report.compute, cluster, failure)
+    if not failure:
+        result["command"] = leave_model(folder)
     return {**result, "seed": seed, "wall_s": round(time.monotonic() - started, 1)}
 
 
@@ -62,46 +67,46 @@ def nodes(part: Part) -> list[Node]:
 
 
 async def find_the_gap(cluster: Cluster, seed: int, screen: Screen) -> None:
-    """Start the validators, the bank and the trainers, and wait for the results of the first model."""
-    tables.write(cluster.folder, seed)
+    """Start the validators, the post office and the trainers, and wait for the results of the first model."""
     await cluster.start_validators(VALIDATOR_STAKE)
-    screen.stage(f"The bank trains a first model by itself, on its own {sum(tables.BANK)} records.")
+    own = sum(digits.OWN.values())
+    screen.stage(f"The demo deals it {own} images, with only two 8s and two 9s. It trains a first model alone.")
     partner = cluster.addresses[PARTNER.name]
     await cluster.spawn(Node(SPONSOR), "examples.demo.sponsor", str(cluster.folder), partner, f"--seed={seed}")
-    await cluster.start_trainers(TRAINER_STAKE)  # already now, because the bank uses only one core
+    await cluster.start_trainers(TRAINER_STAKE)  # already now, so that they compile their kernels meanwhile
 
-    results = (await cluster.event(SPONSOR, "before"))["results"]
-    refused = 1 - results["groups"][tables.NEGLECTED]
-    screen.stage(f"It would refuse {refused:.0%} of the freelancers who repay, because the records have none of them.")
+    misread = 1 - (await cluster.event(SPONSOR, "before"))["results"]["rare"]
+    screen.stage(f"That model, a logistic regression with balanced classes, misreads {misread:.0%} of 8s and 9s.")
 
 
 async def collect_data(cluster: Cluster, screen: Screen) -> None:
-    """Let the contributors submit to the bank's campaign, and wait until it is scored."""
+    """Let the contributors submit to the campaign, and wait until it is scored."""
     campaign = (await cluster.event(SPONSOR, "campaign_created"))["campaign"]
-    screen.stage("The bank offers HYDRA tokens for more records, and invites a cooperative of freelancers.")
+    screen.stage("The post office offers HYDRA tokens for more digits, and invites a school to write 8s and 9s.")
     contributors = names(Part.CONTRIBUTOR)
     time_warp = asyncio.create_task(TimeWarp(cluster.client, len(contributors)).run())  # it also refreshes the history
     try:
         await cluster.until(lambda: invitations(cluster.client.history, campaign), "the invitation")
         for name in contributors:
-            file = cluster.folder / f"{name}.csv"
+            file = cluster.folder / f"{name}.npz"
             await cluster.spawn(
                 Node(name), NODE, "data", "submit", f"--campaign={campaign}", f"--file={file}", "--wait", "--yes"
             )
         await cluster.event(SPONSOR, "replicated")
-        screen.stage("The cooperative and a credit union submit true records. Two cheats send copies and lies.")
-        screen.stage("Validators check every record and vote on the pay. One of them, idler, only copies votes.")
+        screen.stage("The school and a library submit true images. Two cheats send copies and lies.")
+        screen.stage("Validators check every image and vote on the pay. One of them, idler, only copies votes.")
         dataset = await cluster.event(SPONSOR, "dataset")
     finally:
         time_warp.cancel()
     screen.stage(
-        f"They accept {dataset['items']} records. The bank pays for the same training again, with these added."
+        f"They accept {dataset['items']} images. The post office pays for training a network, with these added."
     )
 
 
 async def train(cluster: Cluster, screen: Screen) -> None:
     """Follow the training job to its last step, and kill and restart a trainer on the way."""
     victim = CRASHING.name
+    survivor = names(Part.TRAINER)[0]
 
     def steps_done(name: str) -> int:
         latest = cluster[name].last("step")
@@ -111,10 +116,37 @@ async def train(cluster: Cluster, screen: Screen) -> None:
     screen.stage(f"Trainers ann, bob and eve each stake {TRAINER_STAKE}, and share the work of {STEPS} steps.")
     await cluster.until(lambda: steps_done(victim) >= CRASH_STEP, f"step {CRASH_STEP}")
     screen.stage(f"After {steps_done(victim)} steps, {victim} crashes: the demo kills his process. The others go on.")
+    cluster.may_fail.add(victim)
+    cluster[victim].send_signal(KILL)
+    await cluster.exits(victim)
+    # He may have contributed to two more steps than he has reported. The one after those is surely without him.
+    missed = steps_done(victim) + 3
+    await cluster.until(lambda: steps_done(survivor) >= missed, f"a step without {victim}")
+    earlier_launch = cluster[victim].last("launch")
     await cluster.kill_and_restart(victim)
+    cluster.may_fail.remove(victim)
+
+    def is_back() -> bool:
+        return cluster[victim].last("launch") is not earlier_launch
+
+    # So small a job could end before a process has started. But trainers may work only two segments ahead of the last
+    # certificate, which needs both honest validators. While one of them is suspended, the job cannot end.
+    await cluster.until(lambda: is_back() or steps_done(survivor) >= HOLD_STEP, f"step {HOLD_STEP}")
+    with cluster[names(Part.VALIDATOR)[0]].suspended():
+        await cluster.until(is_back, f"the return of {victim}")
 
     await cluster.until(lambda: any(cluster[name].last("trained") for name in names(Part.TRAINER)), "the last step")
-    screen.stage("Training is done. Validators vote on the pay, and the bank tests its new model.")
+    screen.stage("Training is done. Validators vote on the pay, and the post office tests its new model.")
+
+
+def leave_model(folder: Path) -> str:
+    """Replace the previous run's model with the one in the workspace `folder`, and return a command that runs it."""
+    model = folder.with_name(MODEL_FOLDER)
+    filesystem.discard(model)
+    (folder / "model").rename(model)
+    sample = model / "0-to-9.npy"
+    digits.write_sample(folder / "test.npz", sample)
+    return runnable.add_script(model, sample)
 
 
 def describe_incident(name: str, event: Event) -> str:

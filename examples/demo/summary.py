@@ -8,26 +8,20 @@ from rich.console import Console
 from rich.text import Text
 
 from examples.demo.checks import Report
+from examples.demo.digits import TEST
 from examples.demo.participants import Part
-from examples.demo.tables import NEGLECTED
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.system.terminal import pluralize
 
 COLUMNS = 100
 _MAX_FAILURES = 4
 _PAY = "{:<13} {:<12} {:>7}  {}"
-_ACCURACY = "{:<52} {:>7} {:>7}"
-# Approving more loans has a price, so every group is shown.
-_GROUPS = {
-    "work=employed, outcome=repaid": "employees who repay",
-    "work=employed, outcome=defaulted": "employees who default",
-    "work=freelance, outcome=defaulted": "freelancers who default",
-    NEGLECTED: "freelancers who repay (the missing group)",
-}
+_ACCURACY = "{:<52} {:>7} {:>11}"
+_GROUPS = {"overall": "all digits", "common": "0 to 7", "rare": "8 and 9, of which it had two examples each"}
 
 
 def print_report(console: Console, report: Report, path: Path) -> None:
-    """Print the pay, the verdict of the checks and, if they have passed, the accuracy before and after."""
+    """Print the pay, the verdict of the checks and, if they have passed, the gain and how to run the model."""
     lines = ["", *_pay(report), ""]
     failed = [f"FAILED: {check['name']}: {check['detail']}" for check in report["checks"] if not check["passed"]]
     if failed:
@@ -35,6 +29,7 @@ def print_report(console: Console, report: Report, path: Path) -> None:
     else:
         lines.append(f"After {report['wall_s']:.0f} s, the accounts balance and every check passed: {path}")
         lines += ["", *_accuracy(report["before"], report["after"])]
+        lines += ["", "To have the new model read ten of them, from 0 to 9, run:", f"  {report['command']}"]
     for line in lines:
         text = Text(line.replace("\n", " "), style="bold red" if "FAILED" in line else "")
         if line in failed:
@@ -57,8 +52,8 @@ def _tokens(wei: int) -> str:
 
 def _contributed(facts: Mapping[str, Any]) -> str:
     if not facts["accepted"]:
-        return f"all records rejected: {facts['rejections']}"
-    text = f"{facts['accepted']} of {facts['items']} records accepted"
+        return f"all images rejected: {facts['rejections']}"
+    text = f"{facts['accepted']} of {facts['items']} images accepted"
     return f"{text}, with a bonus as an invited partner" if facts["invited"] else text
 
 
@@ -80,7 +75,6 @@ def _validated(facts: Mapping[str, Any]) -> str:
 
 
 def _accuracy(before: Mapping[str, Any], after: Mapping[str, Any]) -> Iterator[str]:
-    yield _ACCURACY.format(f"Accuracy on {after['rows']} loans that nobody trained on", "Before", "After")
-    yield _ACCURACY.format("everybody", f"{before['overall']:.0%}", f"{after['overall']:.0%}")
+    yield _ACCURACY.format(f"Accuracy on {sum(TEST.values())} images that nobody trained on", "Alone", "With Hydra")
     for group, label in _GROUPS.items():
-        yield _ACCURACY.format(label, f"{before['groups'][group]:.0%}", f"{after['groups'][group]:.0%}")
+        yield _ACCURACY.format(label, f"{before[group]:.0%}", f"{after[group]:.0%}")

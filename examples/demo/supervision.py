@@ -9,7 +9,7 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -57,6 +57,16 @@ class Participant:
     def send_signal(self, number: int) -> None:
         """Send a signal to the process group, unless the process has exited."""
         self.child.identity.send_signal(number)
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        """Keep the process from running within the context."""
+        process = psutil.Process(self.process.pid)
+        process.suspend()
+        try:
+            yield
+        finally:
+            process.resume()
 
     async def stop(self) -> None:
         """Stop the process with its descendants, and read its last events."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from hydra_node.chain.bindings.events import CampaignOpened, Revealed
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
+from hydra_node.chain.contracts.poller import FASTEST_SECONDS
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import RpcError
 
@@ -39,7 +40,7 @@ class TimeWarp:
                 # A timeout means that a reorg undid the advance.
                 with contextlib.suppress(ChainTimeNotReachedError):
                     await wait_until(rpc, min(running), CONFIRM_SECONDS)
-            await asyncio.sleep(1)
+            await asyncio.sleep(FASTEST_SECONDS)
 
     def skippable_deadlines(self) -> Iterator[int]:
         """Yield the end times of windows in which all expected actions have happened."""

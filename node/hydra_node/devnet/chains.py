@@ -73,6 +73,8 @@ class ChainSpec:
     port: int = 0
     data: Path | None = None
     mnemonic: str = DEV_MNEMONIC
+    eager: bool = False
+    """Whether the embedded chain also mines transactions as they arrive, as Ganache always does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +178,8 @@ def _embedded(spec: ChainSpec, port: str) -> Iterator[str]:
     yield from ("--block-time", str(spec.block_time), "--chain-id", str(spec.chain_id))
     if spec.data is not None:
         yield from ("--data", str(spec.data))
+    if spec.eager:
+        yield "--eager"
 
 
 def _ganache(spec: ChainSpec, port: str) -> Iterator[str]:

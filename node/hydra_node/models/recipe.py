@@ -126,6 +126,9 @@ class SmallModel(StrEnum):
 
 AUTO_MODEL = "auto"
 """The `--model` of a job that leaves the choice to its data."""
+TEXT_MODEL = "sentence-transformers/all-MiniLM-L6-v2"
+CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+PHOTO_MODEL = "facebook/dinov2-small"
 SPEECH_MODEL = "openai/whisper-tiny"
 MODEL_KEYWORDS = (AUTO_MODEL, *SmallModel)
 """The values of `--model` that never mean a folder."""

@@ -17,7 +17,7 @@ from tests.support.paths import ROOT
 MOMENTS = [
     ("trains a first model", signal.SIGINT, 130),
     ("share the work", signal.SIGTERM, 130),
-    ("submit true records", signal.SIGKILL, -signal.SIGKILL),
+    ("submit true images", signal.SIGKILL, -signal.SIGKILL),
 ]
 END_SECONDS = 60.0  # a participant may retry the stopped chain for 30 s
 

@@ -1,16 +1,20 @@
 """A small pretrained model is fine-tuned as a paid, audited job, and its export works without Hydra."""
 
 import json
+import shlex
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from examples.demo.finetune import DEFAULT_MODEL
+from hydra_node.models.recipe import TEXT_MODEL
 from tests.support.hub import require_model
 from tests.support.paths import ROOT
 
+DATA = ROOT / "examples" / "demo" / "requests.csv"
+SCHEDULE = ("--lora=8", "--steps=32", "--batch=32", "--lr=2e-3", "--validation-split=0.25")
 CLASSIFY = """
 import sys
 sys.modules["hydra_node"] = sys.modules["peft"] = None
@@ -27,21 +31,26 @@ def python(*arguments: str) -> str:
 
 @pytest.mark.smoke
 def test_the_job_is_audited_paid_and_exported(tmp_path: Path) -> None:
-    require_model(DEFAULT_MODEL)
-    lines = python("-m", "examples.demo.finetune", "--out", str(tmp_path / "demo"), "--json").splitlines()
-    events = {event["event"]: event for event in map(json.loads, lines)}
+    require_model(TEXT_MODEL)
+    options = (f"--data={DATA}", f"--out={tmp_path / 'demo.json'}", *SCHEDULE)
+    report = json.loads(python("-m", "examples.demo", *options, "--json"))
 
-    trainers = events["pay"]["items"]
-    assert all(each["paid_wei"] == each["owed_wei"] > 0 == each["slashed_wei"] for each in trainers)
-    assert len(trainers) == 2
-    assert 0.5 < events["before"]["accuracy"] < 0.75, "the output layer is fitted, and the adapters are untrained"
-    assert events["after"]["accuracy"] > 0.85 and events["after"]["loss"] < events["before"]["loss"] / 2
+    def logged(name: str, kind: str) -> dict[str, Any]:
+        lines = (tmp_path / "demo.files" / "logs" / f"{name}.jsonl").read_text().splitlines()
+        return [event for event in map(json.loads, lines) if event["event"] == kind][-1]
 
-    model = Path(events["model"]["folder"])
-    log = map(json.loads, (model.parent / "logs" / "validator.jsonl").read_text().splitlines())
-    assert [event for event in log if event["event"] == "audited"][-1]["steps"] == 32
+    for name in ("ann", "bob"):  # a slashed trainer would have failed the demo
+        assert report["paid_wei"][name] == logged(name, "done")["samples"] * logged("sponsor", "plan")["rate_wei"] > 0
+    before, after = report["metrics"]["before"], report["metrics"]["after"]
+    assert 0.5 < before["accuracy"] < 0.75, "the output layer is fitted, and the adapters are untrained"
+    assert after["accuracy"] > 0.85 and after["loss"] < before["loss"] / 2
+
+    model = Path(report["model"])
+    assert logged("vera", "audited")["steps"] == 32
     card = (model / "README.md").read_text()
-    assert DEFAULT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
+    assert TEXT_MODEL in card and "apache-2.0" in card and "Dataset CID: baf" in card
     assert "hydra-node job verify 1" in card and "of the steps in full" in card
     texts = ("my parcel still has not arrived", "the chair is broken")
     assert python("-c", CLASSIFY, str(model), *texts).split() == ["delivery", "damage"]
+    *command, _ = shlex.split(report["command"])
+    assert subprocess.check_output([*command, texts[0]], cwd=ROOT, text=True) == "delivery\n"

@@ -6,7 +6,7 @@ breaks the scorer thus costs only its own contributor.
 
 import hashlib
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from types import MappingProxyType
@@ -54,20 +54,41 @@ class CampaignFiles(NamedTuple):
     @property
     def grant(self) -> Grant:
         """What the campaign's sandboxes may reach."""
-        return Grant(serve=self.blocks.serve, kernels=_compile_kernels)
+        return Grant(serve=self.blocks.serve, kernels=_kernels_for(self.policy))
+
+
+def _kernels_for(policy: CampaignPolicy) -> Callable[[], list[Any]]:
+    """Choose the kernels that a campaign needs. After an installation, the others would delay it by half a minute."""
+    if policy.view.is_picture:
+        return _photo_kernels
+    if policy.view.modality == "audio":
+        return _speech_kernels
+    return _model_kernels if policy.models else _basic_kernels
 
 
 @cache
-def _compile_kernels() -> list[Any]:
-    from hydra_validator.scoring import alignment, linalg  # need the validator extra
-    from hydra_validator.scoring.sound import fingerprints
+def _basic_kernels() -> list[Any]:
+    from hydra_validator.scoring import linalg  # an idle validator does not load Numba
 
-    return [
-        *compile_kernels(),
-        *linalg.compile_kernels(),
-        *alignment.compile_kernels(),
-        *fingerprints.compile_kernels(),
-    ]
+    return linalg.compile_kernels()
+
+
+def _model_kernels() -> list[Any]:
+    return [*_basic_kernels(), *compile_kernels()]
+
+
+@cache
+def _photo_kernels() -> list[Any]:
+    from hydra_validator.scoring import alignment  # needs the validator extra
+
+    return [*_model_kernels(), *alignment.compile_kernels()]
+
+
+@cache
+def _speech_kernels() -> list[Any]:
+    from hydra_validator.scoring.sound import fingerprints  # needs the validator extra
+
+    return [*_model_kernels(), *fingerprints.compile_kernels()]
 
 
 class StoredSubmission(NamedTuple):

@@ -9,6 +9,7 @@ from typing import Any
 import numba
 import numpy as np
 
+from hydra_node.compute.exact.fused.compiling import turn_to_compile
 from hydra_validator.scoring.rows import Values
 
 
@@ -19,7 +20,8 @@ def multiply(left: Values, right: Values) -> Values:
 
 def compile_kernels() -> list[Any]:
     """Compile the kernels for a sandbox, which cannot cache them itself, and return them."""
-    invert(multiply(np.eye(2), np.eye(2)))
+    with turn_to_compile(invert):
+        invert(multiply(np.eye(2), np.eye(2)))
     return [invert, _multiply]
 
 

@@ -9,21 +9,25 @@ from typing import Any
 
 import numpy as np
 
+from hydra_node.compute.exact.fused.compiling import turn_to_compile
+
 
 @functools.cache
 def compile_kernels() -> list[Any]:
     """Compile the kernels of graphs and optimizers, or load them from the cache, and return them."""
-    from hydra_node.compute.exact.fused import machine
+    from hydra_node.compute.exact.fused import executor, machine
     from hydra_node.compute.optim import loops
 
-    no_words = np.zeros(0, np.int64)
-    machine.run(no_words, no_words, 0, 0, np.zeros((0, 2), np.int64))
+    executor.compile_machine()
 
     zero = np.float32(0)
     vector = np.zeros(0, np.float32)
     received = np.frombuffer(b"", np.float32)  # to Numba, a read-only array is another type
-    for gradient in (vector, received):
-        loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero, nesterov=False))
-        loops.adamw(vector, gradient, vector, vector, loops.AdamWFactors(*(zero for _ in loops.AdamWFactors._fields)))
-        loops.sum_of_squares(gradient)
+    factors = loops.AdamWFactors(*(zero for _ in loops.AdamWFactors._fields))
+    with turn_to_compile(loops.sum_of_squares):
+        for gradient in (vector, received):
+            loops.sgd(vector, gradient, vector, loops.SgdFactors(zero, zero, zero, nesterov=False))
+            loops.adamw(vector, gradient, vector, vector, factors)
+        for gradient in (vector, received):  # last, because its cache tells other processes that all are compiled
+            loops.sum_of_squares(gradient)
     return [machine.run, loops.sgd, loops.adamw, loops.sum_of_squares]

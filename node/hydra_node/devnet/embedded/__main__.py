@@ -16,7 +16,7 @@ from hydra_node.devnet.accounts import dev_accounts
 from hydra_node.devnet.chains import DEV_ACCOUNTS, DEV_ETHER, MNEMONIC_VARIABLE
 from hydra_node.devnet.embedded.api import EthApi
 from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.producer import BlockProducer
+from hydra_node.devnet.embedded.producer import BlockProducer, EagerProducer
 from hydra_node.devnet.embedded.store import ChainDatabase
 from hydra_node.errors import HydraError
 from hydra_node.system.processes import on_stop_request
@@ -29,13 +29,15 @@ def main() -> int:
     parser.add_argument("--block-time", type=int, required=True)
     parser.add_argument("--chain-id", type=int, required=True)
     parser.add_argument("--data", type=Path)
+    parser.add_argument("--eager", action="store_true")
     options = parser.parse_args()
     try:
         accounts = dev_accounts(os.environ[MNEMONIC_VARIABLE], DEV_ACCOUNTS)
         balances = {to_canonical_address(account.address): DEV_ETHER * 10**18 for account in accounts}
         with contextlib.closing(ChainDatabase.open(options.data)) as database:
             chain = EvmChain.open(database, options.chain_id, int(time.time()), balances)
-            asyncio.run(_serve(BlockProducer(chain, options.block_time), options.port))
+            producer_class = EagerProducer if options.eager else BlockProducer
+            asyncio.run(_serve(producer_class(chain, options.block_time), options.port))
     except (HydraError, OSError) as error:
         sys.stderr.write(f"error: {error}\n")
         return 2

@@ -37,6 +37,16 @@ class SealedBlock:
     receipts: Sequence[ReceiptAPI]
 
 
+class _Rules(PragueVM):
+    """Ethereum's rules, except that the producer may give a block its parent's timestamp, as on some rollups."""
+
+    @classmethod
+    def validate_header(cls, header: BlockHeaderAPI, parent_header: BlockHeaderAPI) -> None:
+        if header.timestamp == parent_header.timestamp:
+            header = header.copy(timestamp=header.timestamp + 1)
+        super().validate_header(header, parent_header)
+
+
 class EvmChain:
     """The blocks and their states. Calls to `build` must take turns; other methods are thread-safe.
 
@@ -53,7 +63,7 @@ class EvmChain:
     @classmethod
     def open(cls, database: ChainDatabase, chain_id: int, timestamp: int, balances: Mapping[Address, int]) -> Self:
         """Open a chain. A new one begins at `timestamp` with `balances` in wei. Raises DatabaseUnusableError."""
-        rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, PragueVM),), chain_id=chain_id)
+        rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, _Rules),), chain_id=chain_id)
         if _CHAIN_ID_KEY not in database:
             header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
             state = {owner: {"balance": wei, "nonce": 0, "code": b"", "storage": {}} for owner, wei in balances.items()}

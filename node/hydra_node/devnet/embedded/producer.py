@@ -87,6 +87,8 @@ class BlockProducer:
     may then run ahead of the clock.
     """
 
+    _MIN_GAP_SECONDS = 1  # between the timestamps of two blocks
+
     def __init__(self, chain: EvmChain, block_time: int) -> None:
         self.chain = chain
         self.pool = TransactionPool()
@@ -138,6 +140,20 @@ class BlockProducer:
         return self.pool.executable(self.chain.state(self.chain.head).get_nonce)
 
     def _build(self) -> None:
-        timestamp = max(int(self.now()), self.chain.head.timestamp + 1)
+        timestamp = max(int(self.now()), self.chain.head.timestamp + self._MIN_GAP_SECONDS)
         budget = _BUILDING_SHARE * max(self._block_time, 1)
         self.pool.discard(self.chain.build(self._candidates(), timestamp, budget))
+
+
+class EagerProducer(BlockProducer):
+    """Also mines as soon as a transaction waits. Such blocks may share a timestamp, so no deadline comes sooner."""
+
+    _MIN_GAP_SECONDS = 0
+    _GATHER_SECONDS = 0.05  # so that a batch of transactions shares a block
+
+    def run(self) -> None:
+        while not self._stopped.wait(self._GATHER_SECONDS):
+            with self._building:
+                is_due = self._block_time and not self._seconds_to_next_block()
+                if is_due or (not self.pool.is_empty() and self._candidates()):
+                    self._build()

@@ -5,7 +5,7 @@ import json
 import numpy as np
 import pytest
 
-from examples.demo.finetune_job import sample_origins
+from harness.finetune_job import sample_origins
 from harness.job_data import JobData
 from harness.plain_finetune import PlainModel
 from harness.planning import store_program

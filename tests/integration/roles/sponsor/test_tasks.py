@@ -6,7 +6,6 @@ import re
 import pytest
 import transformers
 
-from examples.demo import finetune
 from examples.demo.cluster import Outcome
 from harness.job_data import read_job
 from harness.plain_finetune import PlainModel
@@ -157,19 +156,6 @@ def test_the_export_gives_the_answer_that_it_was_taught(ipfs, draft, tmp_path, m
 
     monkeypatch.chdir(out)
     exec((out / "README.md").read_text().split("```python")[1].split("```")[0], {})
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(("model", "columns"), [("bert", ("text", "label")), ("gpt2", ("prompt", "completion"))])
-def test_the_demo_shows_outputs_for_held_out_rows(ipfs, draft, tmp_path, model, columns):
-    answers = {"good film": "yes", "bad film": "no"}
-    rows = [dict(zip(columns, pair, strict=True)) for pair in answers.items()] * 40
-    spec = store_program(ipfs, draft(model, rows, validation_split=0.5), TrainingOptions())
-    folder = tmp_path / "demo"
-    folder.mkdir()
-    (folder / "model").symlink_to("initial")
-    shown = finetune._compare(folder, ipfs, spec, is_bundled=False)
-    assert shown and all(answers[text] == expected and before == after for text, expected, before, after in shown)
 
 
 AMHARIC = "ውሃው ዛሬ ንጹህ ነው"

@@ -12,7 +12,7 @@ from eth.vm.forks.prague import PragueVM
 from eth_account import Account
 
 from hydra_node.devnet.embedded.evm import EvmChain
-from hydra_node.devnet.embedded.producer import BlockProducer
+from hydra_node.devnet.embedded.producer import BlockProducer, EagerProducer
 from hydra_node.devnet.embedded.store import ChainDatabase
 
 START = 1_700_000_000
@@ -85,6 +85,18 @@ async def test_transactions_wait_for_the_next_block_and_share_it() -> None:
         await until(lambda: devnet.number == 1)
     assert len(devnet.chain.block(1).transactions) == 3
     assert len(devnet.producer.pool._waiting) == 0
+
+
+async def test_eager_mining_does_not_wait_for_the_clock_or_advance_it() -> None:
+    devnet = Devnet(block_time=1)
+    devnet.producer = EagerProducer(devnet.chain, block_time=1)
+    async with devnet.running():
+        devnet.send(0)
+        await until(lambda: devnet.number == 1)
+        assert devnet.timestamp == START
+        WALL.time = START + 1
+        await until(lambda: devnet.timestamp == START + 1)
+    assert devnet.number == 2
 
 
 async def test_instant_mining_ignores_the_clock_and_skips_empty_blocks() -> None:

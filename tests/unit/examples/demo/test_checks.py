@@ -11,10 +11,9 @@ import pytest
 from rich.console import Console
 
 from examples.demo.checks import evaluate
+from examples.demo.digits import OWN
 from examples.demo.participants import STEPS
 from examples.demo.summary import print_report
-from examples.demo.tables import BANK, NEGLECTED
-from examples.loans import PROFILES
 
 
 def trainer(**facts: Any) -> dict[str, Any]:
@@ -35,21 +34,21 @@ def contributor(accepted: int, paid: int) -> dict[str, Any]:
     return {"items": 100, "accepted": accepted, "paid_wei": paid, "invited": False, "rejections": "100 exact duplicate"}
 
 
-def results(overall: float, neglected: float) -> dict[str, Any]:
-    groups = {f"work={work}, outcome={outcome}": 0.95 for work, outcome in PROFILES} | {NEGLECTED: neglected}
-    return {"rows": 900, "overall": overall, "groups": groups, "worst": NEGLECTED, "warnings": []}
+def results(overall: float, rare: float) -> dict[str, Any]:
+    return {"overall": overall, "common": 0.95, "rare": rare, "warnings": []}
 
 
 def good_report() -> dict[str, Any]:
     escrow = {"deposited": 10, "paid": 6, "refunded": 4, "slashed": 0, "remaining": 0, "balanced": True}
     return {
         "failure": "",
+        "command": "python predict.py",
         "wall_s": 100.0,
         "before": results(0.76, 0.02),
         "after": results(0.96, 0.94),
         "contributors": {
-            "cooperative": contributor(90, 9),
-            "credit-union": contributor(90, 9),
+            "school": contributor(90, 9),
+            "library": contributor(90, 9),
             "copier": contributor(0, 0),
             "liar": contributor(0, 0),
         },
@@ -62,7 +61,7 @@ def good_report() -> dict[str, Any]:
         "training": {
             "rate_per_sample_wei": 2,
             "spec": {"shares": "rl"},
-            "rows": sum(BANK) + 180,
+            "rows": sum(OWN.values()) + 180,
             "steps": STEPS,
             "false_steps": [],
             "launches_began_at": [0, 4],
@@ -85,17 +84,17 @@ def test_valid_report_passes_every_check() -> None:
 
 BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("failure",), "sponsor exited", "every stage"),
-    (("contributors", "cooperative", "accepted"), 89, "at least 90%"),
+    (("contributors", "school", "accepted"), 89, "at least 90%"),
     (("contributors", "copier", "accepted"), 1, "contributor copier"),
     (("contributors", "liar", "paid_wei"), 1, "contributor liar"),
     (("contributors", "liar", "items"), 0, "contributor liar"),
-    (("contributors", "credit-union", "paid_wei"), 0, "contributor credit-union"),
+    (("contributors", "library", "paid_wei"), 0, "contributor library"),
     (("scoring", "decided_by"), "jury", "the scoring round passed"),
     (("scoring", "backing"), 1, "the scoring round passed"),
     (("validators", "idler", "reveals"), 1, "validator idler"),
     (("validators", "idler", "paid_wei"), 1, "validator idler"),
     (("validators", "vera", "paid_wei"), 0, "honest validators"),
-    (("training", "rows"), sum(BANK), "the job's data"),
+    (("training", "rows"), sum(OWN.values()), "the job's data"),
     (("training", "false_steps"), [61], "no false step"),
     (("training", "steps"), 9, "every step of the training"),
     (("training", "launches_began_at"), [0, 0], "the training was never restarted"),
@@ -110,8 +109,8 @@ BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("trainers", "ann", "slashed_wei"), 1, "no honest trainer was accused"),
     (("trainers", "ann", "paid_wei"), 199, "every trainer's claim"),
     (("claims", "2", "claimed_wei"), 5, "all published rewards"),
-    (("before", "groups", NEGLECTED), 0.41, "the first model fails"),
-    (("after", "groups", NEGLECTED), 0.74, "the paid model serves"),
+    (("before", "rare"), 0.95, "the first model is weaker"),
+    (("after", "rare"), 0.84, "the paid model serves"),
     (("after", "overall"), 0.75, "the accuracy over all groups"),
     (("after", "warnings"), ["1 of the 900 test rows also occur in the training data"], "nobody trained on"),
     (("books", "accounts", "escrow of job 1", "remaining"), 1, "unspent escrow was refunded"),
@@ -158,10 +157,11 @@ def summary(report: dict[str, Any]) -> list[str]:
 
 def test_the_summary_says_why_cheats_earn_nothing_and_ends_with_the_gain() -> None:
     lines = summary(good_report())
-    assert "copier contributor 0.00 all records rejected: 100 exact duplicate" in lines
+    assert "copier contributor 0.00 all images rejected: 100 exact duplicate" in lines
     assert "idler validator 0.00 checked nothing, and could not open the sealed votes it copied" in lines
     assert any(line.startswith("eve trainer -100.00 forged a step") for line in lines)
-    assert lines[-1] == "freelancers who repay (the missing group) 2% 94%"
+    assert lines[-4] == "8 and 9, of which it had two examples each 2% 94%"
+    assert lines[-1] == "python predict.py"
 
 
 @pytest.mark.parametrize(("known", "verdict"), [(good_report(), "1 check FAILED"), ({}, "7 checks FAILED")])

@@ -1,5 +1,6 @@
 """Give a plan its memory and its threads."""
 
+import functools
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 
@@ -7,6 +8,7 @@ import numpy as np
 
 from hydra_node.compute.exact.execution import CPU, Executor, cancellation_check
 from hydra_node.compute.exact.fused import machine, planner, words
+from hydra_node.compute.exact.fused.compiling import turn_to_compile
 from hydra_node.compute.exact.fused.instructions import REGISTERS, VECTOR_BYTES, pieces
 from hydra_node.compute.exact.fused.planner import DerivedWeight, Input, PackedWeight, Scales, Slot, Total
 from hydra_node.compute.exact.graph import Array, Graph
@@ -77,7 +79,16 @@ def _allocate(size: int) -> Array:
     return memory[start : start + size]
 
 
+@functools.cache
+def compile_machine() -> None:
+    """Compile `machine.run`, or load it from Numba's cache."""
+    no_words = np.zeros(0, np.int64)
+    with turn_to_compile(machine.run):
+        machine.run(no_words, no_words, 0, 0, np.zeros((0, 2), np.int64))
+
+
 def _run(code: Array, instructions: int, buffers: Sequence[Array], threads: int) -> None:
+    compile_machine()
     counters = np.zeros(2 * instructions, np.int64)
 
     def take_part() -> None:

@@ -14,7 +14,7 @@ from hydra_node.datasets.readers.frames import Frame
 from hydra_node.events import Busy, Listener, Plan
 from hydra_node.ipfs.blockstore.store import BlockStore
 from hydra_node.ipfs.kubo.client import IpfsClient
-from hydra_node.models.recipe import AUTO_MODEL, MODEL_KEYWORDS
+from hydra_node.models.recipe import AUTO_MODEL, MODEL_KEYWORDS, SmallModel
 from hydra_node.protocol.jobs.estimate import check_ceilings
 from hydra_node.roles.participant.account import require_tokens, warn_if_unfunded
 from hydra_node.roles.participant.datasets import reachable_chain
@@ -173,7 +173,8 @@ def _confirm(session: Session, request: JobRequest, inputs: JobInputs, spec: Tra
     published = "your module and its data"
     if inputs.sources:  # somebody else's job file can name any path on this machine
         shown = [name if isinstance(each, Frame) else f"the data {name!r}" for name, each in inputs.sources.items()]
-        model = spec.provenance.model if request.model == AUTO_MODEL else str(request.model)
+        default = spec.provenance.model or SmallModel.MLP.value
+        model = default if request.model == AUTO_MODEL else str(request.model)
         published = f"{', '.join(shown)} and the model {model!r}"
     session.confirm(f"Publish {published}, and escrow {amount} for {length}?")
 

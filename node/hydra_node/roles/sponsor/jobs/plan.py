@@ -116,7 +116,7 @@ def plan(
         dataset = training_data.gather(
             ipfs, inputs.sources, reading, license_name=request.license_name, report=note, model=request.model
         )
-        model_name = training_data.choose_model(ipfs, dataset, str(request.model))
+        model_name = training_data.choose_model(ipfs, dataset, str(request.model), note)
         if inputs.holdout:
             sources = inputs.sources.values()
             evaluation.check(inputs.get_keys, ipfs, inputs.holdout, dataset=dataset, sources=sources, report=report)

@@ -12,7 +12,7 @@ from hydra_node.events import Listener, Notice, Topic
 from hydra_node.ipfs.ipld.cid import Cid
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported.weights import find_network
-from hydra_node.models.recipe import AUTO_MODEL, SPEECH_MODEL
+from hydra_node.models.recipe import AUTO_MODEL, CHAT_MODEL, PHOTO_MODEL, SPEECH_MODEL, TEXT_MODEL, SmallModel
 
 
 def gather(
@@ -60,15 +60,26 @@ def gather(
     return combining.combine(ipfs, parts, report, standardize=options.scale is None, keep=options.keep, trained=trained)
 
 
-def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str) -> str:
-    """Return the `requested` model, or the default for the data. Raises InvalidOptionError if there is neither."""
+def choose_model(ipfs: IpfsClient, dataset: Cid, requested: str, report: Report) -> str:
+    """Return the `requested` model, or else report and return the default for the data."""
     if requested != AUTO_MODEL:
         return requested
-    if any(column.kind == "audio" for column in sharded.open_dataset(ipfs, dataset).used_columns()):
+    model = default_model(sharded.open_dataset(ipfs, dataset).used_columns())
+    language = ", which knows mainly English" if model in (TEXT_MODEL, CHAT_MODEL) else ""
+    report(f"the default model for this data is {model}{language}; --model chooses another")
+    return model
+
+
+def default_model(columns: Sequence[Column]) -> str:
+    """Return a model that reads these columns, and is small enough to train on a CPU."""
+    kinds = {column.kind for column in columns}
+    if "audio" in kinds:
         return SPEECH_MODEL
-    raise InvalidOptionError(
-        "--model is required, except for speech", remedy="pass a hub name, a folder, or --model mlp for a table"
-    )
+    if "image" in kinds:
+        return PHOTO_MODEL
+    if kinds.isdisjoint({"text", "words", "messages", "tokens"}):
+        return SmallModel.MLP.value
+    return TEXT_MODEL if with_role(columns, "label") else CHAT_MODEL
 
 
 def warn_of_sensitive_columns(ipfs: IpfsClient, dataset: Cid, balance_by: Sequence[str], report: Listener) -> None:

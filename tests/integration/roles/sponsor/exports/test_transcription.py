@@ -109,7 +109,6 @@ def test_a_job_on_speech_needs_no_model_and_its_card_has_the_word_error_by_group
     root = workshop.root
     (root / "a.json").write_text(json.dumps([spoken(workshop, text) for text in PITCHES] * 4))
     (root / "b.json").write_text(json.dumps([spoken(workshop, "yes") | {"speaker": name} for name in ("ann", "bo")]))
-    (root / "c.json").write_text(json.dumps([{"text": "yes"}]))
     client = Client(Config(home=root / "home"))
     training = TrainingOptions(steps=2)
     request = JobRequest(data=root / "a.json", test=root / "b.json", group_by=["speaker"], training=training)
@@ -117,5 +116,3 @@ def test_a_job_on_speech_needs_no_model_and_its_card_has_the_word_error_by_group
     client.train_locally(request, root / "out")
     card = (root / "out/README.md").read_text(encoding="utf-8")
     assert re.search(r"\| word error \|.*\| speaker=bo \| 1 \| [\d.]+% ", card, re.DOTALL)
-    with pytest.raises(HydraError, match="is required, except for speech"):
-        client.plan_job(JobRequest(data=root / "c.json"), local=True)

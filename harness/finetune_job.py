@@ -1,4 +1,4 @@
-"""A fine-tuning job that fits a time budget on this machine, shared by the demo and `benchmarks.finetune`."""
+"""A fine-tuning job that fits a time budget on this machine, for `benchmarks.finetune` and its tests."""
 
 import argparse
 import asyncio
