@@ -1,6 +1,8 @@
 """What the demo's programs share: how they report errors, print JSON and stop."""
 
 import asyncio
+import atexit
+import gc
 import json
 import os
 import signal
@@ -32,13 +34,16 @@ def start(command: Callable[..., None], *, extra_options: bool = False) -> None:
     With `extra_options`, unknown options are left in the `args` of the command's `typer.Context`.
     """
     allocator.retain_freed_memory()
+    gc.freeze()  # as in `hydra-node`: the imported modules are no garbage, so no collection need scan them
+    atexit.register(gc.freeze)
     processes.protect_descendants()
     password.withhold_from_descendants()
     logs.configure(os.environ.get("HYDRA_LOG") or "warning", sys.stderr)
     app = typer.Typer(add_completion=False, pretty_exceptions_enable=False, rich_markup_mode=None)
     app.command(context_settings={"allow_extra_args": extra_options, "ignore_unknown_options": extra_options})(command)
     try:
-        app()
+        with allocator.collecting_rarely():
+            app()
     except (HydraError, OSError) as error:
         print(f"error: {error}", file=sys.stderr)
         sys.exit(ERROR)

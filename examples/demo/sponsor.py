@@ -51,7 +51,7 @@ def main(
         title="Reading postcodes",
         model="mlp",
         data=f"campaign:{campaign.number}",  # the accepted images, together with the post office's own
-        training=TrainingOptions(steps=STEPS, batch=192, min_trainers=len(playing(Part.TRAINER)), seed=seed),
+        training=TrainingOptions(steps=STEPS, batch=192, lr=0.03, min_trainers=len(playing(Part.TRAINER)), seed=seed),
         reward=500,
         # So small a model is cheap to replay in full, and then no false step can reach it.
         payment=PaymentOptions(audit_rate=1.0, rate="0.005", min_stake=100, validator_fee=90, window=120),

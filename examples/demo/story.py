@@ -13,6 +13,8 @@ from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.participants import CRASH_STEP, CRASHING, HOLD_STEP, PARTNER, STEPS, Part, names, playing
 from examples.demo.screen import Screen
 from examples.demo.time_warp import TimeWarp
+from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.campaigns.invitations import invitations
 from hydra_node.system import filesystem
 from hydra_node.system.processes import KILL
@@ -21,6 +23,8 @@ from hydra_node.system.supervisor import Event, ProcessFailedError
 VALIDATOR_STAKE = "300 HYDRA"
 TRAINER_STAKE = "100 HYDRA"
 MODEL_FOLDER = "demo-model"
+PARAMETERS = Parameters(appeal_seconds=2, grace_seconds=30)
+"""The grace period lets the slowest validator vote on any machine. `TimeWarp` skips what is left of it."""
 
 
 async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, Any]:
@@ -43,7 +47,9 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
     validators = nodes(Part.VALIDATOR)
     contributors = names(Part.CONTRIBUTOR)
     screen.stage("A post office wants to read postcodes. The handwritten digits are real, from scikit-learn.")
-    network = Cluster.start(folder, trainers, validators, on_event, others=contributors, chain=chain, eager=True)
+    network = Cluster.start(
+        folder, trainers, validators, on_event, others=contributors, chain=chain, eager=True, parameters=PARAMETERS
+    )
     async with network as cluster:
         screen.offer_dashboard(folder)
         failure = ""
@@ -51,7 +57,8 @@ async def run(folder: Path, chain: str, seed: int, screen: Screen) -> dict[str, 
             await find_the_gap(cluster, seed, screen)
             await collect_data(cluster, screen)
             await train(cluster, screen)
-            await cluster.exits(SPONSOR, *contributors, *names(Part.TRAINER))
+            async with in_background(time_warp(cluster).run()):
+                await cluster.exits(SPONSOR, *contributors, *names(Part.TRAINER))
         except ProcessFailedError as error:
             failure = str(error)
             screen.stage(f"The demo cannot go on: {error}")
@@ -66,26 +73,37 @@ def nodes(part: Part) -> list[Node]:
     return [Node(actor.name, attack=actor.attack) for actor in playing(part)]
 
 
+def time_warp(cluster: Cluster) -> TimeWarp:
+    """Return a clock that waits only for the participants."""
+
+    def has_revealed(validator: str, job: int) -> bool:
+        attempts = (cluster[validator].last(kind) for kind in ("revealed", "reveal_refused"))
+        return any(attempt and attempt["job"] == job for attempt in attempts)
+
+    def have_all_revealed(job: int) -> bool:
+        return all(has_revealed(name, job) for name in names(Part.VALIDATOR))
+
+    return TimeWarp(cluster.client, len(names(Part.CONTRIBUTOR)), have_all_revealed)
+
+
 async def find_the_gap(cluster: Cluster, seed: int, screen: Screen) -> None:
-    """Start the validators, the post office and the trainers, and wait for the results of the first model."""
+    """Start the validators and the post office, and wait for the results of the first model."""
     await cluster.start_validators(VALIDATOR_STAKE)
     own = sum(digits.OWN.values())
     screen.stage(f"The demo deals it {own} images, with only two 8s and two 9s. It trains a first model alone.")
     partner = cluster.addresses[PARTNER.name]
     await cluster.spawn(Node(SPONSOR), "examples.demo.sponsor", str(cluster.folder), partner, f"--seed={seed}")
-    await cluster.start_trainers(TRAINER_STAKE)  # already now, so that they compile their kernels meanwhile
 
     misread = 1 - (await cluster.event(SPONSOR, "before"))["results"]["rare"]
     screen.stage(f"That model, a logistic regression with balanced classes, misreads {misread:.0%} of 8s and 9s.")
 
 
 async def collect_data(cluster: Cluster, screen: Screen) -> None:
-    """Let the contributors submit to the campaign, and wait until it is scored."""
+    """Let the contributors submit to the campaign, start the trainers, and wait until it is scored."""
     campaign = (await cluster.event(SPONSOR, "campaign_created"))["campaign"]
     screen.stage("The post office offers HYDRA tokens for more digits, and invites a school to write 8s and 9s.")
     contributors = names(Part.CONTRIBUTOR)
-    time_warp = asyncio.create_task(TimeWarp(cluster.client, len(contributors)).run())  # it also refreshes the history
-    try:
+    async with in_background(time_warp(cluster).run()):  # it also refreshes the history
         await cluster.until(lambda: invitations(cluster.client.history, campaign), "the invitation")
         for name in contributors:
             file = cluster.folder / f"{name}.npz"
@@ -95,9 +113,8 @@ async def collect_data(cluster: Cluster, screen: Screen) -> None:
         await cluster.event(SPONSOR, "replicated")
         screen.stage("The school and a library submit true images. Two cheats send copies and lies.")
         screen.stage("Validators check every image and vote on the pay. One of them, idler, only copies votes.")
+        await cluster.start_trainers(TRAINER_STAKE)  # already now, because a vote leaves the cores mostly idle
         dataset = await cluster.event(SPONSOR, "dataset")
-    finally:
-        time_warp.cancel()
     screen.stage(
         f"They accept {dataset['items']} images. The post office pays for training a network, with these added."
     )

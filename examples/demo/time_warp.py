@@ -2,14 +2,15 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
-from hydra_node.chain.bindings.events import CampaignOpened, Revealed
+from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, CampaignOpened, Revealed, VoteOpened
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.poller import FASTEST_SECONDS
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import RpcError
+from hydra_validator.committee.votes import schedule
 
 CONFIRM_SECONDS = 30.0
 
@@ -17,10 +18,17 @@ CONFIRM_SECONDS = 30.0
 class TimeWarp:
     """Advances a local chain's clock to the end of a window once all expected actions have happened.
 
-    `contributors` is the expected number of revealed submissions. Votes end early by themselves.
+    Args:
+        client: Reads the chain.
+        contributors: The expected number of revealed submissions.
+        have_all_revealed: Tells, for a job's number, whether every validator has tried to reveal its ballot. A vote
+            ends early by itself only if all of them have succeeded.
     """
 
-    def __init__(self, client: ChainClient, contributors: int) -> None:
+    def __init__(
+        self, client: ChainClient, contributors: int, have_all_revealed: Callable[[int], bool] = lambda _: False
+    ) -> None:
+        self._have_all_revealed = have_all_revealed
         self._client = client
         self._contributors = contributors
 
@@ -29,8 +37,9 @@ class TimeWarp:
         while True:
             rpc = self._client.rpc
             await asyncio.to_thread(self._client.history.refresh)
-            now = await asyncio.to_thread(chain_time, rpc)
-            running = [end for end in self.skippable_deadlines() if end > now]
+            deadlines = list(self.skippable_deadlines())
+            now = await asyncio.to_thread(chain_time, rpc) if deadlines else 0
+            running = [end for end in deadlines if end > now]
             if running:
                 try:
                     await asyncio.to_thread(rpc.request, "evm_increaseTime", min(running) - now)
@@ -50,3 +59,13 @@ class TimeWarp:
             job = job_state(history, number)
             if job.has_work and len(history.find(Revealed, job_id=number)) == self._contributors:
                 yield job.work_end
+        for vote in history.find(VoteOpened):
+            if self._has_ended(vote):
+                yield schedule(history, vote).reveal_end
+
+    def _has_ended(self, vote: VoteOpened) -> bool:
+        """Return whether nobody else will reveal, and the history shows the deadline that their quorum has set."""
+        history = self._client.history
+        distinct = {each.commitment for each in history.find(BallotCommitted, vote_id=vote.vote_id)}
+        revealed = history.find(BallotRevealed, vote_id=vote.vote_id)
+        return 0 < len(revealed) == len(distinct) and self._have_all_revealed(vote.job_id)

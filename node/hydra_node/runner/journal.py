@@ -25,7 +25,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Annotated, Any, NoReturn, TypeVar
 
 import msgspec
 import numpy as np
@@ -44,7 +44,6 @@ from hydra_node.compute.spec import TrainingSpec, vector_format
 from hydra_node.errors import HydraError
 from hydra_node.ipfs.disk import atomic_write
 from hydra_node.p2p.errors import MalformedFrameError, PeerError
-from hydra_node.p2p.host import Host
 from hydra_node.p2p.identity import PeerId
 from hydra_node.p2p.node.handler_threads import HandlerThreads
 from hydra_node.p2p.tasks import cancel_all
@@ -53,6 +52,9 @@ from hydra_node.protocol.jobs.head import Head
 from hydra_node.protocol.jobs.pace import max_segment_steps
 from hydra_node.protocol.jobs.segments import MAX_STEP_BYTES, InvalidStepError
 from hydra_node.system import filesystem
+
+if TYPE_CHECKING:
+    from hydra_node.p2p.host import Host  # a sandbox reads journals, and should not wait for aiohttp
 
 FILE_NAME = re.compile(r"(state|step|view-[0-9]{1,10})-[0-9]{1,10}")
 
@@ -280,7 +282,7 @@ def checkpoint_interval(spec: TrainingSpec) -> int:
 
 @contextlib.contextmanager
 def serve_journal(
-    host: Host, protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
+    host: "Host", protocol: str, journal: Journal, status: Callable[[], JournalStatus], admits: Callable[[PeerId], bool]
 ) -> Iterator[None]:
     """Answer the peers that `admits` accepts while the context is active. The journal fills in the `states`."""
     # A validator admits anybody, so requests must occupy neither its event loop nor the threads that its jobs share.
@@ -331,7 +333,7 @@ class PeerJournals:
         statuses: The latest status of each peer that is online.
     """
 
-    def __init__(self, host: Host, protocol: str, spec: TrainingSpec) -> None:
+    def __init__(self, host: "Host", protocol: str, spec: TrainingSpec) -> None:
         self.statuses: dict[str, JournalStatus] = {}
         self._node = host.node
         self._protocol = protocol

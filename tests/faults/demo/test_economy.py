@@ -22,7 +22,6 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from examples.demo import cluster as clusters
 from examples.demo import participants, report, story
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.participants import PARTICIPANTS, Actor, Part, names
@@ -199,7 +198,7 @@ async def run_demo(seed: int, folder: Path, switch: Switch | None) -> dict[str, 
     contributors = names(Part.CONTRIBUTOR)
     host = "127.0.0.1" if switch is None else switch.address(0)
     async with ChaosCluster.start(
-        folder, trainers, validators, others=contributors, chain="anvil", listen=f"{host}:0"
+        folder, trainers, validators, others=contributors, chain="anvil", listen=f"{host}:0", parameters=PARAMETERS
     ) as cluster:
         cluster.switch, cluster.chain = switch, Rpc(cluster.env["HYDRA_RPC"])
         with FaultProxy(cluster.env["HYDRA_RPC"], Plan(seed, RPC_FAULTS), host) as proxy:
@@ -239,7 +238,6 @@ def network() -> Iterator[Switch | None]:
 
 async def test_tokens_and_samples_are_conserved_under_faults(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(participants, "PARTICIPANTS", ROLES)
-    monkeypatch.setattr(clusters, "PARAMETERS", PARAMETERS)
     end, seed = time.monotonic() + 60 * MINUTES, SEED
     with network() as switch:
         while True:

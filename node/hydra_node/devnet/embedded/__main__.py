@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import contextlib
+import gc
 import os
 import sys
 import time
@@ -31,6 +32,7 @@ def main() -> int:
     parser.add_argument("--data", type=Path)
     parser.add_argument("--eager", action="store_true")
     options = parser.parse_args()
+    gc.freeze()  # the EVM allocates fast, and each full collection would scan all imported modules
     try:
         accounts = dev_accounts(os.environ[MNEMONIC_VARIABLE], DEV_ACCOUNTS)
         balances = {to_canonical_address(account.address): DEV_ETHER * 10**18 for account in accounts}

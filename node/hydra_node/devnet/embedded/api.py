@@ -142,6 +142,8 @@ def estimate(state: StateAPI, message: SimulatedCall, max_gas: int = GAS_LIMIT) 
     computation = execute(state, message, max_gas)
     gas = max_gas - computation.get_gas_remaining() + computation.data_floor_gas
     stride = gas // 32
+    if computation.children:
+        gas += 2 * stride  # the exact amount would almost surely fail, and each try runs the whole call
     while gas < max_gas:
         try:
             execute(state, message, gas)

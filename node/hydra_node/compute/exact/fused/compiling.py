@@ -12,6 +12,8 @@ from typing import Any
 
 from filelock import FileLock
 
+from hydra_node.system.allocator import collecting_rarely
+
 PATIENCE_SECONDS = 60.0  # the process that compiles may be suspended, or run at the lowest priority
 
 _log = logging.getLogger(__name__)
@@ -21,7 +23,7 @@ _log = logging.getLogger(__name__)
 def turn_to_compile(kernel: Any) -> Iterator[None]:
     """Wait until no other process compiles into the cache of a Numba function. Make its first call in the context."""
     folder = Path(kernel.stats.cache_path)
-    with contextlib.ExitStack() as stack:
+    with collecting_rarely(), contextlib.ExitStack() as stack:
         # A sandbox is given a full cache, and may not lock files. Other processes can load theirs side by side.
         if not any(folder.glob(f"*.{kernel.__name__}-*.nbc")):
             try:

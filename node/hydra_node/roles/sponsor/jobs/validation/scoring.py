@@ -27,6 +27,8 @@ from hydra_node.roles.sponsor.jobs.validation.folder import Chore, RunFolder
 from hydra_node.runner.stoppable import run_stoppable
 from hydra_node.system.allocator import release_freed_memory
 
+_SMALL_MODEL_BYTES = 1 << 20  # with torch loaded, looking for its garbage would stop the node for half a second
+
 _log = logging.getLogger(__name__)
 
 
@@ -124,4 +126,5 @@ async def complete_curve(
     async with folder.turn(Chore.MEASURING):
         if folder.unmeasured(spec) or lacks_published():
             await run_stoppable(measure)
-            release_freed_memory()
+            if spec.frozen_bytes + 4 * spec.parameters > _SMALL_MODEL_BYTES:
+                release_freed_memory()
