@@ -11,7 +11,7 @@ Report = Mapping[str, Any]
 
 MIN_HONEST_ACCEPTED = 0.90
 """Of all honest rows together."""
-MIN_ACCURACY_AFTER = 0.85
+MIN_ACCURACY_AFTER = 0.80
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,10 +3,10 @@
 from dataclasses import dataclass
 from enum import StrEnum, auto
 
-STEPS = 100
-CRASH_STEP = 10
-HOLD_STEP = 40  # from here, nothing is certified until the crashed trainer is back; the others can go 20 steps further
-CHEAT_STEP = 70
+STEPS = 60
+CRASH_STEP = 6
+HOLD_STEP = 30  # from here, nothing is certified until the crashed trainer is back; the others can go 12 steps further
+CHEAT_STEP = 42
 
 
 class Part(StrEnum):

@@ -14,7 +14,7 @@ from examples.demo import digits, program
 from examples.demo.adversaries.devnet import open_client
 from examples.demo.data import Split
 from examples.demo.participants import STEPS, Part, playing
-from hydra_node import CampaignRequest, JobRequest, PaymentOptions, ReadOptions, TrainingOptions
+from hydra_node import CampaignRequest, JobRequest, PaymentOptions, ReadOptions, TrainingOptions, events
 
 WHITE = 16  # the value of the brightest pixel
 PHASE_SECONDS = 600  # ample for any machine: `TimeWarp` skips the rest of a phase once everyone has acted
@@ -27,7 +27,7 @@ def main(
     as_json: program.AsJson = False,
 ) -> None:
     """Play the sponsor on the demo's network."""
-    client = open_client(as_json=as_json)
+    client = open_client(as_json=as_json, on_event=import_torch_while_waiting)
     parts = digits.write(folder, seed)
     program.print_event("before", results=summarize(train_alone(parts["own"], parts["test"])))
 
@@ -43,8 +43,6 @@ def main(
         commit_seconds=PHASE_SECONDS,
         window=PHASE_SECONDS,
     )
-    # Planning the job will need this slow import, and until then this process mostly waits.
-    threading.Thread(target=importlib.import_module, args=["torch"], daemon=True).start()
     campaign = client.create_campaign(wanted, wait=True)
 
     request = JobRequest(
@@ -61,6 +59,12 @@ def main(
     job.export(folder / "model")
     by_digit = [each.score.value for each in sorted(outcome.slices, key=lambda each: each.name)]
     program.print_event("after", results={**summarize(by_digit), "warnings": outcome.warnings})
+
+
+def import_torch_while_waiting(event: events.Event) -> None:
+    """Begin the slow import that planning a job needs, once the campaign runs by itself."""
+    if event.kind == events.Topic.REPLICATED:
+        threading.Thread(target=importlib.import_module, args=["torch"], daemon=True).start()
 
 
 def train_alone(own: Split, test: Split) -> list[float]:

@@ -99,7 +99,7 @@ async def find_the_gap(cluster: Cluster, seed: int, screen: Screen) -> None:
 
 
 async def collect_data(cluster: Cluster, screen: Screen) -> None:
-    """Let the contributors submit to the campaign, start the trainers, and wait until it is scored."""
+    """Let the contributors submit to the campaign, wait until it is scored, and start the trainers."""
     campaign = (await cluster.event(SPONSOR, "campaign_created"))["campaign"]
     screen.stage("The post office offers HYDRA tokens for more digits, and invites a school to write 8s and 9s.")
     contributors = names(Part.CONTRIBUTOR)
@@ -113,8 +113,8 @@ async def collect_data(cluster: Cluster, screen: Screen) -> None:
         await cluster.event(SPONSOR, "replicated")
         screen.stage("The school and a library submit true images. Two cheats send copies and lies.")
         screen.stage("Validators check every image and vote on the pay. One of them, idler, only copies votes.")
-        await cluster.start_trainers(TRAINER_STAKE)  # already now, because a vote leaves the cores mostly idle
         dataset = await cluster.event(SPONSOR, "dataset")
+    await cluster.start_trainers(TRAINER_STAKE)  # already now, because planning the job uses only one core
     screen.stage(
         f"They accept {dataset['items']} images. The post office pays for training a network, with these added."
     )

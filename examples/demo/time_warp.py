@@ -4,13 +4,19 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 
-from hydra_node.chain.bindings.events import BallotCommitted, BallotRevealed, CampaignOpened, Revealed, VoteOpened
+from hydra_node.chain.bindings.events import (
+    BallotCommitted,
+    BallotRevealed,
+    CampaignOpened,
+    Revealed,
+    VoteOpened,
+    VoteRescheduled,
+)
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.lifecycle import job_state
 from hydra_node.chain.contracts.poller import FASTEST_SECONDS
 from hydra_node.chain.rpc.clock import ChainTimeNotReachedError, chain_time, wait_until
 from hydra_node.chain.rpc.errors import RpcError
-from hydra_validator.committee.votes import schedule
 
 CONFIRM_SECONDS = 30.0
 
@@ -61,7 +67,7 @@ class TimeWarp:
                 yield job.work_end
         for vote in history.find(VoteOpened):
             if self._has_ended(vote):
-                yield schedule(history, vote).reveal_end
+                yield from (each.reveal_end for each in history.find(VoteRescheduled, vote_id=vote.vote_id)[-1:])
 
     def _has_ended(self, vote: VoteOpened) -> bool:
         """Return whether nobody else will reveal, and the history shows the deadline that their quorum has set."""

@@ -7,13 +7,21 @@ from hydra_node.chain.finality import LOCAL_CHAINS
 from hydra_node.system.processes import on_stop_request
 
 
-def open_client(*, as_json: bool) -> Client:
+def open_client(*, as_json: bool, on_event: events.Listener = lambda _: None) -> Client:
     """Return a client that prints its events, and let SIGTERM stop its work as Ctrl-C does.
+
+    It also passes each event to `on_event`.
 
     Raises:
         HydraError: The configured chain is not a devnet.
     """
-    client = Client(Config.load(), on_event=_print_json if as_json else events.show)
+    show = _print_json if as_json else events.show
+
+    def report(event: events.Event) -> None:
+        show(event)
+        on_event(event)
+
+    client = Client(Config.load(), on_event=report)
     require_devnet(client)
     on_stop_request(signal.default_int_handler)
     return client

@@ -37,7 +37,9 @@ def main() -> int:
         accounts = dev_accounts(os.environ[MNEMONIC_VARIABLE], DEV_ACCOUNTS)
         balances = {to_canonical_address(account.address): DEV_ETHER * 10**18 for account in accounts}
         with contextlib.closing(ChainDatabase.open(options.data)) as database:
-            chain = EvmChain.open(database, options.chain_id, int(time.time()), balances)
+            chain = EvmChain.open(
+                database, options.chain_id, int(time.time()), balances, shares_timestamps=options.eager
+            )
             producer_class = EagerProducer if options.eager else BlockProducer
             asyncio.run(_serve(producer_class(chain, options.block_time), options.port))
     except (HydraError, OSError) as error:

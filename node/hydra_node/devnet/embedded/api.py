@@ -6,7 +6,7 @@ Blocks, transactions, receipts and logs have only the fields that Hydra and wall
 import asyncio
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, NamedTuple, cast
 
 from eth._utils.address import generate_contract_address
 from eth.abc import ComputationAPI, SignedTransactionAPI, StateAPI
@@ -92,6 +92,7 @@ def log_views(block: SealedBlock, index: int) -> list[Json]:
             "address": encode_hex(log.address),
             "topics": [f"0x{topic:064x}" for topic in log.topics],
             "data": encode_hex(log.data),
+            "blockTimestamp": hex(block.header.timestamp),  # or each client asks for the block
             "logIndex": hex(number),
         }
         for number, log in enumerate(block.receipts[index].logs, first)
@@ -134,15 +135,29 @@ def execute(state: StateAPI, message: SimulatedCall, gas: int = GAS_LIMIT) -> Co
     raise RefusalError(f"EVM error: {computation.error!r}")
 
 
-def estimate(state: StateAPI, message: SimulatedCall, max_gas: int = GAS_LIMIT) -> int:
-    """Return a gas limit of up to `max_gas` with which the call succeeds. Raises RefusalError if there is none.
+class Simulation(NamedTuple):
+    """What a successful call returns, the gas that it uses, and whether it calls other contracts."""
+
+    output: bytes
+    gas: int
+    is_nested: bool
+
+
+def simulate(state: StateAPI, message: SimulatedCall, max_gas: int = GAS_LIMIT) -> Simulation:
+    """Like `execute`, with a result that is small enough to cache."""
+    computation = execute(state, message, max_gas)
+    gas = max_gas - computation.get_gas_remaining() + computation.data_floor_gas
+    return Simulation(computation.output, gas, is_nested=bool(computation.children))
+
+
+def estimate(state: StateAPI, message: SimulatedCall, simulation: Simulation, max_gas: int = GAS_LIMIT) -> int:
+    """Return a gas limit with which a call succeeds, given its `simulation` with `max_gas`.
 
     Because of the 63/64 rule, nested calls need slightly more than they use. So the search gallops upward from that.
     """
-    computation = execute(state, message, max_gas)
-    gas = max_gas - computation.get_gas_remaining() + computation.data_floor_gas
+    gas = simulation.gas
     stride = gas // 32
-    if computation.children:
+    if simulation.is_nested:
         gas += 2 * stride  # the exact amount would almost surely fail, and each try runs the whole call
     while gas < max_gas:
         try:
@@ -190,7 +205,8 @@ class EthApi:
         self._producer = producer
         self._chain = producer.chain
         # Every participant polls the same views, and py-evm takes tens of milliseconds for each.
-        self._cached_output = lru_cache(256)(self._output)
+        self._cached_simulation = lru_cache(256)(self._simulate)
+        self._cached_logs = lru_cache(16)(self._logs_of)
         self._estimating = asyncio.Lock()
 
     def methods(self) -> dict[str, Callable[..., Any]]:
@@ -226,10 +242,10 @@ class EthApi:
         return hex(self._producer.pool.next_nonce(account, nonce) if tag == "pending" else nonce)
 
     def _call(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
-        return self._cached_output(message, self._number(tag))
+        return f"0x{self._cached_simulation(message, self._number(tag)).output.hex()}"
 
-    def _output(self, message: SimulatedCall, number: int) -> str:
-        return f"0x{execute(self._state(number), message, self._max_gas).output.hex()}"
+    def _simulate(self, message: SimulatedCall, number: int) -> Simulation:
+        return simulate(self._state(number), message, self._max_gas)
 
     async def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> str:
         # Estimates that share the GIL all end late. While a job's settlement is late, ever more participants try to
@@ -239,7 +255,9 @@ class EthApi:
 
     def estimate_gas(self, message: SimulatedCall, tag: BlockTag) -> str:
         """Answer `eth_estimateGas` in this thread, without waiting for other estimates."""
-        return hex(estimate(self._state(tag), message, self._max_gas))
+        number = self._number(tag)
+        simulation = self._cached_simulation(message, number)  # a sender has usually just made the same call
+        return hex(estimate(self._state(number), message, simulation, self._max_gas))
 
     def _send(self, raw: Data) -> str:
         return self.submit(decode_transaction(raw))
@@ -291,11 +309,15 @@ class EthApi:
         wanted = set(map(encode_hex, query.address))
         logs: list[Json] = []
         for block in self._chain.used_blocks(query.first, query.last):
-            for index in range(len(block.receipts)):
-                logs += [log for log in log_views(block, index) if log["address"] in wanted]
+            logs += [log for log in self._cached_logs(block.header.block_number) if log["address"] in wanted]
             if len(logs) > MAX_LOGS:
                 raise RefusalError(f"query returned more than {MAX_LOGS} results: use a smaller block range")
         return logs
+
+    def _logs_of(self, number: int) -> list[Json]:
+        block = self._chain.block(number)
+        assert block is not None
+        return [log for index in range(len(block.receipts)) for log in log_views(block, index)]
 
     async def _increase_time(self, seconds: Quantity) -> int:
         """This waits for no thread, because a client that times out would ask again and skip twice."""

@@ -37,7 +37,7 @@ class SealedBlock:
     receipts: Sequence[ReceiptAPI]
 
 
-class _Rules(PragueVM):
+class _SharedTimestampVM(PragueVM):
     """Ethereum's rules, except that the producer may give a block its parent's timestamp, as on some rollups."""
 
     @classmethod
@@ -61,9 +61,21 @@ class EvmChain:
         self._cached_block = lru_cache(4096)(self._read_block)
 
     @classmethod
-    def open(cls, database: ChainDatabase, chain_id: int, timestamp: int, balances: Mapping[Address, int]) -> Self:
-        """Open a chain. A new one begins at `timestamp` with `balances` in wei. Raises DatabaseUnusableError."""
-        rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, _Rules),), chain_id=chain_id)
+    def open(
+        cls,
+        database: ChainDatabase,
+        chain_id: int,
+        timestamp: int,
+        balances: Mapping[Address, int],
+        *,
+        shares_timestamps: bool = False,
+    ) -> Self:
+        """Open a chain. A new one begins at `timestamp` with `balances` in wei. Raises DatabaseUnusableError.
+
+        With `shares_timestamps`, a block may have the timestamp of its parent.
+        """
+        vm = _SharedTimestampVM if shares_timestamps else PragueVM
+        rules: Any = Chain.configure("EmbeddedChain", vm_configuration=((0, vm),), chain_id=chain_id)
         if _CHAIN_ID_KEY not in database:
             header = {"difficulty": 0, "gas_limit": GAS_LIMIT, "timestamp": timestamp, "base_fee_per_gas": BASE_FEE}
             state = {owner: {"balance": wei, "nonce": 0, "code": b"", "storage": {}} for owner, wei in balances.items()}

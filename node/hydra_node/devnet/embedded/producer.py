@@ -146,7 +146,7 @@ class BlockProducer:
 
 
 class EagerProducer(BlockProducer):
-    """Also mines as soon as a transaction waits. Such blocks may share a timestamp, so no deadline comes sooner."""
+    """Also mines as soon as a transaction waits. Its chain must share timestamps, so no deadline comes sooner."""
 
     _MIN_GAP_SECONDS = 0
     _GATHER_SECONDS = 0.05  # so that a batch of transactions shares a block

@@ -164,7 +164,7 @@ def test_gas_estimate_is_tight(chain: EvmChain, alice: LocalAccount) -> None:
         message(sender, None, 0, creation(TIMESTAMP)),
     ):
         state = chain.state(chain.head)
-        gas = api.estimate(state, wanted)
+        gas = api.estimate(state, wanted, api.simulate(state, wanted))
         api.execute(state, wanted, gas)
         with pytest.raises(Exception, match=r"OutOfGas|gas cannot be negative"):
             api.execute(state, wanted, gas - 1)
@@ -174,7 +174,8 @@ def test_estimate_has_no_side_effects(chain: EvmChain, alice: LocalAccount) -> N
     sender = bytes.fromhex(alice.address[2:])
     state = chain.state(chain.head)
     before = state.get_balance(Address(sender))
-    api.estimate(state, message(sender, SINK, ETHER, b""))
+    call = message(sender, SINK, ETHER, b"")
+    api.estimate(state, call, api.simulate(state, call))
     assert state.get_balance(Address(sender)) == before
     assert state.get_nonce(Address(sender)) == 0
 

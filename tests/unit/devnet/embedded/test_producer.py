@@ -31,9 +31,11 @@ def manual_clock(monkeypatch: pytest.MonkeyPatch) -> None:
 class Devnet:
     """A chain in memory with its pool, producer and clock."""
 
-    def __init__(self, block_time: int) -> None:
-        self.chain = EvmChain.open(ChainDatabase.open(None), 99, START, {bytes.fromhex(ALICE.address[2:]): 10**20})
-        self.producer = BlockProducer(self.chain, block_time)
+    def __init__(self, block_time: int, *, eager: bool = False) -> None:
+        self.chain = EvmChain.open(
+            ChainDatabase.open(None), 99, START, {bytes.fromhex(ALICE.address[2:]): 10**20}, shares_timestamps=eager
+        )
+        self.producer = (EagerProducer if eager else BlockProducer)(self.chain, block_time)
 
     @property
     def number(self) -> int:
@@ -88,8 +90,7 @@ async def test_transactions_wait_for_the_next_block_and_share_it() -> None:
 
 
 async def test_eager_mining_does_not_wait_for_the_clock_or_advance_it() -> None:
-    devnet = Devnet(block_time=1)
-    devnet.producer = EagerProducer(devnet.chain, block_time=1)
+    devnet = Devnet(block_time=1, eager=True)
     async with devnet.running():
         devnet.send(0)
         await until(lambda: devnet.number == 1)

@@ -110,7 +110,7 @@ BROKEN: list[tuple[tuple[str, ...], Any, str]] = [
     (("trainers", "ann", "paid_wei"), 199, "every trainer's claim"),
     (("claims", "2", "claimed_wei"), 5, "all published rewards"),
     (("before", "rare"), 0.95, "the first model is weaker"),
-    (("after", "rare"), 0.84, "the paid model serves"),
+    (("after", "rare"), 0.79, "the paid model serves"),
     (("after", "overall"), 0.75, "the accuracy over all groups"),
     (("after", "warnings"), ["1 of the 900 test rows also occur in the training data"], "nobody trained on"),
     (("books", "accounts", "escrow of job 1", "remaining"), 1, "unspent escrow was refunded"),
