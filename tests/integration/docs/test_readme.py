@@ -166,7 +166,7 @@ def test_a_group_trains_on_what_a_phone_gave(reader: Terminal, texts: Texts, tmp
         invitation = re.findall(r"http://\S+#invite=\S+", reader.run(COLLECT))[0]
         page = open_page(new_phone(browser), invitation)
         give_texts(page, texts)
-        reader.run(FINISH)
+        assert "12 items and the reference" in reader.run(FINISH)
         shows(page, "#submitted", "HYDRA paid to")
 
     for model in ("our-model", "our-next-model"):
