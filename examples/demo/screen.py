@@ -12,6 +12,7 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
+from examples.demo.cluster import SPONSOR
 from examples.demo.participants import PARTICIPANTS
 from hydra_node.errors import printable
 from hydra_node.system import terminal
@@ -51,7 +52,8 @@ class Screen:
     def offer_dashboard(self, folder: Path) -> None:
         """Say how to watch the network whose files are in `folder`."""
         self.stage("A private chain is running. To watch it in a browser, run in another terminal:")
-        self.stage(f"  {hydra_node_command()} dashboard --demo {folder}")
+        # The validation curve is in the sponsor's home.
+        self.stage(f"  HYDRA_HOME={folder / SPONSOR} {hydra_node_command()} dashboard --demo {folder}")
 
     def track(self, name: str, event: Event) -> None:
         """Show a participant's event in the live table only."""

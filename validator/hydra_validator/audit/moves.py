@@ -196,7 +196,11 @@ class HeadMover:
         """Return how long to wait for the members before this one. The order rotates, and no wait causes a stall."""
         members = sorted(self._weights())
         moves = len(head.restarts) + len(head.certifications) + head.seatings
-        rank = (members.index(self._client.address) + moves) % len(members)
+        order = sorted(members, key=lambda wallet: (members.index(wallet) + moves) % len(members))
+        earlier = order[: order.index(self._client.address)]
+        # A member that does not answer polls will propose nothing, and trainers would wait out each of its turns.
+        peers = committee_peers(self._client, self._job_id)
+        rank = sum(peers.get(wallet) in self._bench.sources.statuses for wallet in earlier)
         return min(rank * self._watch.turn_seconds, self._certifier.timing.patience * rank / (rank + 2))
 
     async def _collect_signatures(self, link: bytes, move: Move) -> list[bytes] | None:

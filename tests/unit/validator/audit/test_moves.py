@@ -57,8 +57,13 @@ async def test_a_refusal_teaches_the_proposer_and_a_silent_member_delays_no_quor
     assert (launch.roster, signatures) == (["x", "y"], [b"a", b"c", b"d"])
 
 
-def test_seatings_rotate_the_payer_and_postpone_no_certificate() -> None:
+@pytest.mark.parametrize(("online", "expected"), [("bcd", {0, 1, 2, 3}), ("c", {0, 1})])
+def test_seatings_rotate_the_payer_among_those_online_and_postpone_no_certificate(
+    monkeypatch: pytest.MonkeyPatch, online: str, expected: set[int]
+) -> None:
+    monkeypatch.setattr(moves, "committee_peers", lambda *_: {each: each for each in MEMBERS})
     bench, certifier = MagicMock(), certifier_of()
+    bench.sources.statuses = dict.fromkeys(online)
     bench.services.watch.configure_mock(turn_seconds=1, client=MagicMock(address="a"))
     bench.services.watch.find.return_value = [MagicMock(validator=each) for each in MEMBERS]
     mover = moves.HeadMover(bench, certifier, SeatAllocator(certifier.timing, 0))
@@ -69,5 +74,5 @@ def test_seatings_rotate_the_payer_and_postpone_no_certificate() -> None:
         history.emit(Seated, job_id=7, link=bytes([number]))
         mover.on_head(head_of(history, 7))
         waits.add(mover._turn_seconds(certifier.head))
-    assert waits == {0, 1, 2, 3}
+    assert waits == expected
     assert mover._next.due_at == {Certificate: 5}
