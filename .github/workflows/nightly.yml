@@ -41,11 +41,11 @@ jobs:
         run: >
           apt-get update -qq && apt-get install -y -qq --no-install-recommends
           ca-certificates curl git make python3-venv chromium firefox-esr pocl-opencl-icd oclgrind espeak-ng
-          iproute2 nftables miniupnpd-nftables dbus gnome-keyring libglib2.0-bin
+          caddy iproute2 nftables miniupnpd-nftables dbus gnome-keyring libglib2.0-bin
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: make --jobs=2 install
+      - run: make install
       - id: data
         uses: actions/cache@v4
         with:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.parts import PARTS, suite_of
 
-GATE = ("tests/unit/", "tests/integration/", "benchmarks/tests/")
+FAST_DIRECTORIES = ("tests/unit/", "tests/integration/", "benchmarks/tests/")
 Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
@@ -44,8 +44,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark smoke tests, and everything outside the gate's directories, as slow."""
-    if item.get_closest_marker("smoke") or not item.nodeid.startswith(GATE):
+    """Mark smoke tests, and everything outside the directories of fast tests, as slow."""
+    if item.get_closest_marker("smoke") or not item.nodeid.startswith(FAST_DIRECTORIES):
         item.add_marker(pytest.mark.slow)
 
 

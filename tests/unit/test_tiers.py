@@ -60,7 +60,7 @@ def test_ci_runs_forge_without_a_filter() -> None:
     assert "@pytest.mark.smoke\ndef test_functions_attacks_and_invariants" in source
     assert "-match-" not in source
     stages = re.findall(r"^stage (.*)", (ROOT / ".ci/run").read_text(encoding="utf-8"), re.MULTILINE)
-    assert {"_forge", "_smoke"} <= set(" ".join(stages).split())
+    assert {"_integration", "_forge", "_smoke"} <= set(" ".join(stages).split())
 
 
 def test_every_test_file_belongs_to_one_suite() -> None:

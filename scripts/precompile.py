@@ -1,0 +1,32 @@
+"""Compile the kernels, and the modules that Hydra's roles import, into their caches.
+
+Compiling every installed module would take minutes, and most are never imported. Compiling none would make all
+processes of a first run compile the same ones at once, and a sandbox, which cannot write caches, at every start.
+"""
+
+import compileall
+import importlib
+from concurrent.futures import ProcessPoolExecutor
+
+SOURCES = ("node", "validator")
+MODULES = ("hydra_node.devnet.embedded.evm", "hydra_validator.cli", "hydra_validator.scoring.scorer", "torch._dynamo")
+
+
+def compile_kernels() -> None:
+    from hydra_node.compute.exact import self_test
+
+    self_test.check()
+
+
+def compile_modules() -> None:
+    for folder in SOURCES:
+        compileall.compile_dir(folder, quiet=1)
+    for name in MODULES:
+        importlib.import_module(name)
+
+
+if __name__ == "__main__":
+    with ProcessPoolExecutor(max_workers=1) as pool:
+        kernels = pool.submit(compile_kernels)
+        compile_modules()
+        kernels.result()
