@@ -29,6 +29,8 @@ DISTRIBUTION = loadfile
 PARALLEL = -n $(WORKERS) --dist $(DISTRIBUTION) --no-loadscope-reorder --junitxml=build/junit/$@.xml
 DURATIONS := --durations=0 --durations-min=20
 TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/sweeps tests/unit benchmarks/tests
+# These fit models to whole campaigns, so they run with the integration tests.
+SCORER_TESTS := tests/unit/validator/scoring
 SOURCES := node validator tests benchmarks harness examples scripts
 LINT := style layers types javascript
 # The longest part of the gate starts first.
@@ -130,10 +132,10 @@ _javascript:
 	$(WITH_NODE) node_modules/.bin/tsc --project scripts
 
 _unit:
-	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/unit
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/unit --ignore $(SCORER_TESTS)
 
 _integration:
-	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/integration benchmarks/tests
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" $(SCORER_TESTS) tests/integration benchmarks/tests
 
 # brownie's home is regenerated for each run, to pick a free port.
 _contracts:
