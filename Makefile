@@ -7,6 +7,7 @@ TORCH ?= cpu
 CHAIN ?= embedded
 SEED ?= 1
 MINUTES ?= 60
+NETWORK ?= hosted
 WORKERS ?= 2
 
 MAKEFLAGS += --no-print-directory
@@ -41,7 +42,6 @@ VERIFY_PARTS := gate demo $(shell $(PYTHON) -I tests/support/parts.py)
 UNKNOWN_PARTS = $(strip $(foreach name,$(PARTS),$(if $(filter $(name) $(name)-%,$(VERIFY_PARTS)),,$(name))))
 RELEASE := build/release
 REHEARSAL := build/rehearsal
-HOSTED := build/hosted
 
 # Each file records that an environment is installed.
 LIBRARIES := $(VENV)/.installed
@@ -56,7 +56,7 @@ ARM := build/arm/.installed
 OTHERS := .venv-others/.installed
 
 .PHONY: help demo test install lint verify parts test-attacks test-phones rehearsal chaos generate docs bench \
-	test-hosted test-windows test-arm release clean data _unit _integration $(LINT:%=_%) _contracts _smoke _forge
+	test-windows test-arm release clean data _unit _integration $(LINT:%=_%) _contracts _smoke _forge
 
 help:
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-14s %s\n", $$1, $$2 }' Makefile
@@ -99,11 +99,9 @@ test-attacks: $(NODE) ## play the known attacks on the protocol and print who ga
 test-phones: $(NODE) ## emulated phones give photos and train a paid job through a gateway (needs Chromium)
 	$(PYTEST) -rP tests/browser/gateway
 
-test-hosted: $(HOSTED)/.installed ## a host and three members behind their own routers train, from the base installation (needs root)
-	HYDRA_EXPECTED_SKIPS= $(PYTEST) -s -m stress tests/hosted
-
-rehearsal: $(NODE) $(REHEARSAL)/.installed ## friends follow the testnet guide while their machines fail (needs root; SEED=n MINUTES=60)
-	HYDRA_MINUTES=$(MINUTES) HYDRA_EXPECTED_SKIPS= $(PYTEST) -s -m stress tests/rehearsal
+rehearsal: $(NODE) $(REHEARSAL)/.installed ## friends run a network while their machines fail (needs root; NETWORK=hosted|public SEED=n MINUTES=60)
+	$(if $(filter hosted public,$(NETWORK)),,$(error there is no network $(NETWORK); choose hosted or public))
+	HYDRA_NETWORK=$(NETWORK) HYDRA_MINUTES=$(MINUTES) HYDRA_EXPECTED_SKIPS= $(PYTEST) -s -m stress tests/rehearsal
 
 test-windows: $(WINE) ## under Wine: the unit tests, and a Windows trainer, contributor and sponsor in paid jobs
 	HYDRA_SEED=$(SEED) build/windows/python -m pytest --hypothesis-seed=$(SEED) $(PARALLEL) \
@@ -244,12 +242,6 @@ $(REHEARSAL)/.installed: $(DEV) scripts/wine.sh $(wildcard $(shell git ls-files 
 	$(call install_wheel,sponsor,[sponsor])
 	$(call install_wheel,validator,[validator])
 	scripts/wine.sh $(@D)/windows $(@D)/dist/*.whl
-	@touch $@
-
-$(HOSTED)/.installed: $(DEV) $(wildcard $(shell git ls-files node validator 2>/dev/null))
-	$(VENV)/bin/uv build --quiet --clear --python $(PY) --out-dir $(@D)/dist
-	$(PYTHON) -m venv --without-pip $(@D)/base
-	$(VENV)/bin/uv pip install --quiet --compile-bytecode --python $(@D)/base -c $(LOCK) --reinstall-package hydra-node $(@D)/dist/*.whl
 	@touch $@
 
 install_wheel = $(VENV)/bin/uv pip install --quiet --compile-bytecode --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \

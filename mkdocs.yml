@@ -77,6 +77,7 @@ nav:
       - reference/api.md
       - reference/configuration.md
       - reference/endpoints.md
+      - reference/rehearsal.md
       - reference/data-formats.md
       - reference/models.md
       - reference/training.md

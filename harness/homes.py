@@ -78,6 +78,13 @@ class Home:
     rejects: bool = False
 
 
+@dataclass(frozen=True)
+class Guest:
+    """A further device behind the router of an earlier site, the `Home` with the number `home`."""
+
+    home: int
+
+
 def relayed_bytes(logs: Iterable[str]) -> int:
     """Return the bytes that peers have relayed, according to the texts of their logs at the level INFO."""
     return sum(int(count) for text in logs for count in re.findall(r"relayed (\d+) bytes", text))
@@ -91,7 +98,7 @@ class Homes(Network):
         rtt: Seconds of a round trip between any two hosts. Unless it is 0, a thread of this process delays each packet.
     """
 
-    def __init__(self, sites: Sequence[Public | Home], rtt: float = 0.0) -> None:
+    def __init__(self, sites: Sequence[Public | Home | Guest], rtt: float = 0.0) -> None:
         super().__init__(len(sites))
         self.sites = sites
         self._rtt = rtt
@@ -116,7 +123,7 @@ class Homes(Network):
         """The bytes that each host has sent to the internet, including headers and retransmissions."""
         devices = json.loads(_run(self._name, "ip -json -statistics link"))
         received = {device["ifname"]: device["stats64"]["rx"]["bytes"] for device in devices}
-        return [received[f"port{host}"] for host in range(self.hosts)]
+        return [received.get(f"port{host}", 0) for host in range(self.hosts)]  # a guest's count for its home
 
     def on_router(self, host: int, *commands: str) -> str:
         """Run shell commands on a home's router and return their output."""
@@ -146,8 +153,10 @@ class Homes(Network):
             _run(self._namespace(host), _setting("ipv6/conf/default/accept_dad", 0))
             if isinstance(site, Home):
                 self._add_home(host, site)
+            elif isinstance(site, Guest):
+                _cable(self._router(site.home), f"lan{host}", self._namespace(host), f"192.168.{host}", None)
             else:
-                self._plug_in(host, self._namespace(host))
+                self._plug_in(host, site, self._namespace(host))
         if self._rtt:
             self._add_latency()
 
@@ -164,9 +173,8 @@ class Homes(Network):
             _setting("ipv6/conf/default/accept_dad", 0),  # or addresses would be unusable for a second
         )
 
-    def _plug_in(self, host: int, namespace: str) -> None:
+    def _plug_in(self, host: int, site: Public | Home, namespace: str) -> None:
         """Connect a server or a router to the backbone."""
-        site = self.sites[host]
         prefix6 = f"{WAN6}:{host + 1}:1" if site.ipv6 else None
         _cable(self._name, f"port{host}", namespace, f"{WAN}.{host}", prefix6)
         if site.rate:
@@ -175,7 +183,7 @@ class Homes(Network):
     def _add_home(self, host: int, home: Home) -> None:
         router = self._router(host)
         self._add_router(router)
-        self._plug_in(host, router)
+        self._plug_in(host, home, router)
         prefix6 = f"{WAN6}:{host + 1}:2" if home.ipv6 else None
         _cable(router, "lan", self._namespace(host), f"192.168.{host}", prefix6)
         if prefix6:

@@ -32,7 +32,6 @@ class Computer(IntEnum):
     ANN = 1
     BOB = 2
     EVE = 3
-    OUTSIDER = 4
 
 
 MEMBERS = (Computer.ANN, Computer.BOB, Computer.EVE)
@@ -40,11 +39,10 @@ MEMBERS = (Computer.ANN, Computer.BOB, Computer.EVE)
 
 @dataclass(frozen=True)
 class Group:
-    """The computers, whose files are in `folder`. They run Hydra with the interpreter `python`."""
+    """The computers, whose files are in `folder`."""
 
     folder: Path
     network: Homes
-    python: str
 
     def home(self, computer: Computer) -> Path:
         """Return the user's home folder, in which commands run. Hydra's own is `hydra` within it."""
@@ -65,9 +63,8 @@ class Group:
             "HYDRA_BUSY_LIMIT": "1",
             "HYDRA_ON_BATTERY": "yes",
             "OMP_NUM_THREADS": "1",
+            "PYTHONPATH": os.environ.get("PYTHONPATH", ""),
         }
-        if command[0] == sys.executable:
-            variables["PYTHONPATH"] = os.environ.get("PYTHONPATH", "")
         shell = [
             "env",
             "--ignore-environment",
@@ -77,17 +74,16 @@ class Group:
         log = home / f"command-{len(list(home.glob('command-*')))}.log"
         return supervisor.start(f"the command in {log}", [*self.network.within(computer), *shell, *command], log)
 
-    def start(self, computer: Computer, *arguments: str, as_sponsor: bool = False) -> supervisor.Child:
-        """Start a command. A sponsor has this process's installation, with its extras."""
-        python = sys.executable if as_sponsor else self.python
-        return self.spawn(computer, [python, "-m", "hydra_node", *arguments, "--yes", "--json"])
+    def start(self, computer: Computer, *arguments: str) -> supervisor.Child:
+        """Start a command of Hydra."""
+        return self.spawn(computer, [sys.executable, "-m", "hydra_node", *arguments, "--yes", "--json"])
 
     def run(self, computer: Computer, *arguments: str) -> dict[str, Event]:
         """Run a command, and return its last event of each kind. Raises ProcessFailedError if it fails."""
         return finish(self.start(computer, *arguments))
 
-    def set_up(self) -> Event:
-        """Type one command on the host and one on each member's computer, and return the invitation."""
+    def set_up(self) -> None:
+        """Type one command on the host and one on each member's computer."""
         invitation = self.run(Computer.HOST, "host", "start")["invitation"]
 
         def join(member: Computer) -> None:
@@ -95,29 +91,18 @@ class Group:
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(join, MEMBERS))
-        return invitation
 
     def start_job(self, sponsor: Computer, out: str, *options: str) -> supervisor.Child:
         """Start the command of a default job on 178 rows, which exports its model into `out` in the sponsor's home."""
         load_wine(as_frame=True).frame.astype({"target": str}).to_csv(self.home(sponsor) / "wine.csv", index=False)
         job = ("job", "create", "--model", "mlp", "--data", "wine.csv", "--label", "target", "--out", out)
-        return self.start(sponsor, *job, *options, as_sponsor=True)
+        return self.start(sponsor, *job, *options)
 
     def power_off(self, computer: Computer) -> None:
         """Kill everything on a computer at once."""
         for number in (signal.SIGSTOP, signal.SIGKILL):  # so that no process sees another one die
             self._send_signal(computer, number)
         supervisor.poll(lambda: not self._send_signal(computer, signal.SIGKILL), COMMAND_SECONDS)
-
-    @contextlib.contextmanager
-    def unplugged(self, computer: Computer) -> Iterator[None]:
-        """Have a computer's router drop all packets within the context, so that nobody hears even a reset."""
-        rules = "table inet unplugged { chain forward { type filter hook forward priority -10; drop; }; }"
-        self.network.on_router(computer, f"nft '{rules}'")
-        try:
-            yield
-        finally:
-            self.network.on_router(computer, "nft delete table inet unplugged")
 
     def _send_signal(self, computer: Computer, number: int) -> list[int]:
         pids = self.network.pids(computer)
@@ -137,11 +122,11 @@ def finish(command: supervisor.Child) -> dict[str, Event]:
 
 
 @contextlib.contextmanager
-def group(folder: Path, python: str = sys.executable) -> Iterator[Group]:
+def group(folder: Path) -> Iterator[Group]:
     """Yield the computers, and switch them off afterwards. Raises NamespacesUnavailableError."""
     sites = [Home(UPLINK, upnp=each is Computer.HOST, symmetric=each is Computer.EVE) for each in Computer]
     with Homes(sites, ROUND_TRIP_SECONDS) as network:
-        computers = Group(folder, network, python)
+        computers = Group(folder, network)
         try:
             yield computers
         finally:

@@ -1,1 +1,1 @@
-"""`make rehearsal`: a group of friends follows docs/how-to/testnet.md for an hour. Start at `test_rehearsal`."""
+"""`make rehearsal`: a group of friends follows a guide to a network while their machines fail. Start at `story`."""

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable
+from pathlib import Path
 
 from examples.demo import accounting
 from hydra_node.chain.bindings import events
@@ -12,19 +13,20 @@ from hydra_node.p2p.host import API_FILE
 from hydra_node.protocol.jobs.head import head_of
 from hydra_node.protocol.jobs.registration import enrollment_of
 from hydra_node.protocol.jobs.segments import certified_samples
-from tests.rehearsal.chain import SUPPLY
-from tests.rehearsal.machines import CHEAT, CONTRIBUTORS, MACHINES, VALIDATORS, Friends
+from tests.rehearsal.machines import Friends, Machine
 
 
-def owed(friends: Friends, client: ChainClient, job: int) -> Counter[str]:
-    """Return the price of each wallet's certified samples, in a job that must have run to its end. Blocking."""
+def owed(friends: Friends, client: ChainClient, job: int, keeper: Machine, node: Path) -> Counter[str]:
+    """Return the price of each wallet's certified samples, in a job that must have run to its end. Blocking.
+
+    The records come from the validator on `keeper` that has the data directory `node`.
+    """
     head = head_of(client.history, job)
     terms = client.training.terms(job)
     assert head.step == terms.steps, f"job {job} ended early"
-    keeper = VALIDATORS[0]
     with (
-        friends.network.joined(MACHINES.index(keeper)),
-        IpfsClient((friends.node_folder(keeper) / API_FILE).read_text(encoding="ascii")) as ipfs,
+        friends.network.joined(friends.machines.index(keeper)),
+        IpfsClient((node / API_FILE).read_text(encoding="ascii")) as ipfs,
     ):
         samples = certified_samples(ipfs, head.certifications)
     wallets = enrollment_of(client, job).wallets
@@ -40,31 +42,31 @@ def uncollected(client: ChainClient) -> int:
     return accounting.accounts(client.history.all(), str)["credits"].remaining
 
 
-def check_nothing_was_paid_twice(friends: Friends, client: ChainClient, jobs: int) -> None:
+def check_nothing_was_paid_twice(client: ChainClient, jobs: int) -> None:
     """Commands were repeated after crashes, and transactions after lost replies."""
     find = client.history.find
     assert len(find(events.JobOpened)) == len(find(events.JobEnded)) == jobs
-    for validator in VALIDATORS:
-        assert len(find(events.Staked, operator=friends.address(validator))) == 1
-    for contributor in CONTRIBUTORS:
-        (committed,) = find(events.Committed, payer=friends.address(contributor))
+    validators = [staked.operator for staked in find(events.Staked) if staked.role == Role.VALIDATOR]
+    assert len(validators) == len(set(validators))
+    commitments = find(events.Committed)
+    assert len(commitments) == len({committed.payer for committed in commitments})
+    for committed in commitments:
         assert find(events.BondSettled, submission_id=committed.submission_id, returned=True)
 
 
-def loss_of_the_cheat(friends: Friends, client: ChainClient) -> int:
+def loss_of_the_cheat(client: ChainClient, cheat: str) -> int:
     """Return what the cheat has lost in all, and check that nobody else was punished."""
-    cheat = friends.address(CHEAT)
     slashed = client.history.find(events.Slashed)
     assert {(each.role, each.operator) for each in slashed} == {(Role.TRAINER, cheat)}
     earned = sum(claim.amount for claim in client.history.find(events.Claimed, account=cheat))
     return sum(each.amount for each in slashed) - earned
 
 
-def check_balance(client: ChainClient, wallets: Iterable[str]) -> None:
+def check_balance(client: ChainClient, wallets: Iterable[str], supply: int) -> None:
     """Assert that the events explain what the contracts hold, and that the wallets have all the rest."""
     explained = Counter[str]()
     for name, account in accounting.accounts(client.history.all(), str).items():
         assert account.remaining == 0 or account.contract == accounting.STAKES, name
         explained[account.contract] += account.remaining + account.burned
     assert explained == {each.NAME: client.token.balance_of(each.address) for each in (client.escrow, client.stakes)}
-    assert sum(map(client.token.balance_of, wallets)) + explained.total() == SUPPLY
+    assert sum(map(client.token.balance_of, wallets)) + explained.total() == supply

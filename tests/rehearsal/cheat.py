@@ -1,4 +1,4 @@
-"""A trainer that computes half of its samples and claims them all, in job after job until it is banned."""
+"""`cheat CHAIN_ID STAKE`: a trainer that computes half of its samples and claims them all, until it is banned."""
 
 import contextlib
 import sys
@@ -14,4 +14,4 @@ if __name__ == "__main__":
     assert client.session.reader.deployment.chain_id == int(sys.argv[1]), "this is not the rehearsal's chain"
     workload = partial(CheatingWorkload, Adversary("partial-batch"))
     with contextlib.suppress(BannedError):
-        client.train(stake="20", follow=True, workload=workload).wait()
+        client.train(stake=sys.argv[2], follow=True, workload=workload).wait()

@@ -1,13 +1,19 @@
 """What an idle machine holds. It must not grow from job to job."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
 from typing import NamedTuple
 
 from tests.rehearsal.machines import WINDOWS, Friends, Machine
-from tests.support.growth import Usage, disk_of, usage_of
+from tests.support.growth import MAX_SLOPES, Usage, disk_of, slope, usage_of
 
 SAMPLES, SAMPLE_SECONDS = 30, 4.0  # long enough for idle sandboxes to end
+MAX_GROWTH = 1.1
+NOISE = {"memory": 12e6, "threads": 4, "open_files": 3}
+"""By how much two measurements of a machine may differ without a leak. More jobs make the test of the slope sharper."""
+DISK_PER_JOB = 1e6
+"""Bytes of logs, store folders and uncollected garbage. They exceed MAX_GROWTH in a home that holds no base model."""
 
 
 class Footprint(NamedTuple):
@@ -18,7 +24,7 @@ class Footprint(NamedTuple):
         threads: Those of all processes.
         open_files: Those of all processes, including sockets.
         disk: What is outside retention.
-        history: The copy of the chain's events and of the wallet's transactions, which a node keeps for good.
+        history: The chain's events, the wallet's transactions and a host's chain, which are kept for good.
     """
 
     memory: int
@@ -32,7 +38,7 @@ class Footprint(NamedTuple):
         return f"{self.memory / 1e6:.0f} MB of memory, {self.threads} threads, {self.open_files} open files, {disk}"
 
 
-async def idle_footprints(friends: Friends, machines: Sequence[Machine]) -> dict[Machine, Footprint]:
+async def of_idle(friends: Friends, machines: Sequence[Machine]) -> dict[Machine, Footprint]:
     """Return the least of several measurements, because even an idle node opens connections for a moment."""
     samples = []
     for _ in range(SAMPLES):
@@ -41,12 +47,35 @@ async def idle_footprints(friends: Friends, machines: Sequence[Machine]) -> dict
     footprints = {}
     for machine in machines:
         least = Usage.least([sample[machine] for sample in samples])
-        home = friends.home(machine)
-        disk, history = await asyncio.to_thread(
-            disk_of, home, friends.node_folder(machine), home / "hydra" / "accounts"
-        )
-        footprints[machine] = Footprint(*least, disk, history)
+        footprints[machine] = Footprint(*least, *await asyncio.to_thread(_on_disk, friends.home(machine)))
     return footprints
+
+
+def check_growth(
+    footprints: Sequence[Mapping[Machine, Footprint]], crashed: Collection[Machine], say: Callable[[str], None]
+) -> None:
+    """Assert that no machine has grown over consecutive jobs. Of one that has `crashed`, only the disk tells."""
+    jobs = len(footprints) - 1
+    for machine in footprints[0]:
+        series = {name: [getattr(each[machine], name) for each in footprints] for name in Footprint._fields}
+        changes = [f"{name} {values[-1] / values[0] - 1:+.0%}" for name, values in series.items()]
+        say(f"{machine.name} over the last {jobs} jobs: {', '.join(changes)}")
+        disk = series["disk"]
+        assert disk[-1] <= max(MAX_GROWTH * disk[0], disk[0] + jobs * DISK_PER_JOB), f"{machine.name}'s disk: {disk}"
+        if machine in crashed:
+            continue
+        for name, noise in NOISE.items():
+            values = series[name]
+            complaint = f"{machine.name}'s {name} grows from job to job: {values}"
+            assert name == "threads" or values[-1] <= MAX_GROWTH * values[0], complaint
+            # A share of the total hides a steady leak in a large process.
+            assert slope(values) <= MAX_SLOPES[name] + noise / jobs, complaint
+
+
+def _on_disk(home: Path) -> tuple[int, int]:
+    nodes = [store.parent for store in home.glob("hydra/**/nodes/**/store")]
+    histories = [*home.glob("hydra/**/accounts"), *home.glob("hydra/host/chain"), *home.glob("hydra/host/treasury")]
+    return disk_of(home, nodes, histories)
 
 
 def _of_processes(friends: Friends, machine: Machine) -> Usage:

@@ -1,19 +1,20 @@
-"""The commands of the testnet guide, so that the rehearsal runs what a reader would type."""
+"""The commands of a guide, so that the rehearsal runs what a reader would type."""
 
 import re
 import shlex
 from collections.abc import Mapping
-from string import Template
 
 from tests.support.paths import ROOT
 
-GUIDE = ROOT / "docs" / "how-to" / "testnet.md"
 
-
-def command(start: str, variables: Mapping[str, str]) -> list[str]:
-    """Return the words of the guide's only command that begins with `start`, with its shell variables filled in."""
-    blocks = re.findall(r"```bash\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
+def command(guide: str, beginning: str, placeholders: Mapping[str, str]) -> str:
+    """Return the first command in docs/how-to/`guide` that has this `beginning`, with its placeholders filled in."""
+    page = (ROOT / "docs" / "how-to" / guide).read_text(encoding="utf-8")
+    blocks = re.findall(r"```bash\n(.*?)```", page, re.DOTALL)
     lines = "".join(blocks).replace("\\\n", "").splitlines()
-    matches = [line for line in lines if line.startswith(start)]
-    assert len(matches) == 1, f"the guide has {len(matches)} commands that begin with {start!r}"
-    return [Template(word).substitute(variables) for word in shlex.split(matches[0], comments=True)]
+    matches = [line for line in lines if line.startswith(beginning)]
+    assert matches, f"{guide} has no command that begins with {beginning!r}"
+    words = shlex.split(matches[0], comments=True)
+    for placeholder, value in placeholders.items():
+        words = [word.replace(placeholder, value) for word in words]
+    return shlex.join(words)

@@ -3,11 +3,14 @@
 import asyncio
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
 import sys
+import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from datetime import timedelta
 from enum import StrEnum
 from pathlib import Path, PureWindowsPath
 from typing import NamedTuple
@@ -16,13 +19,15 @@ import psutil
 from huggingface_hub.constants import HF_HUB_CACHE
 
 from examples.demo.supervision import Participant, Supervisor
-from harness.homes import Home, Homes, Public
-from hydra_node.chain.wallet.keystore import WalletStore
+from harness.homes import Guest, Home, Homes, Public
+from hydra_node import Client, Config
+from hydra_node.session.session import Session
 from hydra_node.system.filesystem import private_directory, write_private
-from tests.rehearsal import guide
+from hydra_node.system.supervisor import Event
 from tests.support.paths import ROOT
 
 INSTALLATIONS = ROOT / "build" / "rehearsal"
+LOG_CHECK_SECONDS = 15
 _UNPLUGGED = """table inet unplugged {
   chain input { type filter hook input priority 0; iifname net0 drop; }
   chain output { type filter hook output priority 0; oifname net0 drop; }
@@ -39,80 +44,110 @@ class Installation(StrEnum):
 
 
 class Machine(NamedTuple):
-    """One without an installation runs only the rehearsal's own programs."""
+    """A computer or a phone.
+
+    Attributes:
+        name: The name of its home folder and its logs.
+        site: How it is connected.
+        installation: What it has at first. Without one, it runs only the rehearsal's own programs.
+        keeps_address: Whether its router has the same address after it was offline.
+    """
 
     name: str
-    site: Public | Home
+    site: Public | Home | Guest
     installation: Installation | None = None
+    keeps_address: bool = False
 
 
-PROVIDER = Machine("provider", Public())
+OBSERVER = Machine("observer", Public())
+"""Runs the test itself, and any public chain."""
 SPONSOR = Machine("sponsor", Home(), Installation.SPONSOR)
-VALIDATORS = tuple(Machine(f"validator-{letter}", Public(), Installation.VALIDATOR) for letter in "abcd")
 VOLUNTEER = Machine("volunteer", Home(upnp=True), Installation.BASE)
 WINDOWS = Machine("windows", Home(), Installation.WINDOWS)
 CHEAT = Machine("cheat", Home(symmetric=True), Installation.BASE)
-GATEWAY = Machine("gateway", Public(), Installation.BASE)
-PHONE = Machine("phone", Home())
-
-HONEST_TRAINERS = (VOLUNTEER, WINDOWS, GATEWAY)
 CONTRIBUTORS = (VOLUNTEER, WINDOWS)
-GUESTS = (*VALIDATORS, *HONEST_TRAINERS, CHEAT)
-WITH_WALLETS = (SPONSOR, *GUESTS)
-MACHINES = (PROVIDER, *WITH_WALLETS, PHONE)
 
 
 class Friends(Supervisor):
     """Types commands on the machines. Every wait fails as soon as any command does.
 
     Attributes:
-        variables: The guide's shell variables that are the same for everybody.
+        machines: The hosts of `network`, in its order.
+        installations: What each machine has now.
         settings: Environment variables for every machine.
-        commands: Those that were started on each machine.
-        keyboards: Held while a machine has a mishap, so that nobody types on it.
+        commands: The commands that were started on each machine.
+        keyboard: Held while a machine is away, so that nobody types a command.
     """
 
-    def __init__(self, folder: Path, network: Homes) -> None:
+    def __init__(self, folder: Path, network: Homes, machines: Sequence[Machine]) -> None:
         super().__init__(folder / "logs")
         self.folder = folder
         self.network = network
-        self.variables: dict[str, str] = {}
+        self.machines = machines
+        self.installations = {machine: machine.installation for machine in machines}
         self.settings: dict[str, str] = {}
         self.commands = defaultdict[Machine, list[Participant]](list)
-        self.keyboards = defaultdict[Machine, asyncio.Lock](asyncio.Lock)
+        self.keyboard = asyncio.Lock()
+        self._started = time.monotonic()
+
+    def say(self, text: str) -> None:
+        print(f"{timedelta(seconds=round(time.monotonic() - self._started))} {text}", flush=True)
 
     def home(self, machine: Machine) -> Path:
         return private_directory(self.folder / machine.name)
 
-    def node_folder(self, machine: Machine) -> Path:
-        folder = self.home(machine) / "hydra" / "nodes" / "me"
-        return next(folder.glob("network-*"), folder)  # all but the founder have joined by a link
+    def public_ip(self, machine: Machine) -> str:
+        return self.network.address(self.machines.index(machine))
+
+    def session(self, machine: Machine) -> Session:
+        return Client(Config.load(home=self.home(machine) / "hydra", wallet="me")).session
 
     def address(self, machine: Machine) -> str:
-        return WalletStore(self.home(machine) / "hydra" / "keystore").require("me").address
+        return self.session(machine).address
 
-    async def start(self, machine: Machine, beginning: str, *extra: str, **variables: str) -> Participant:
-        """Start the guide's command that has this `beginning`, with `extra` arguments."""
-        public_ip = self.network.address(MACHINES.index(machine))
-        program, *arguments = guide.command(beginning, {**self.variables, "PUBLIC_IP": public_ip, **variables})
-        if machine.installation is Installation.WINDOWS:
+    async def start(self, machine: Machine, line: str, *extra: str) -> Participant:
+        """Start a command line of Hydra with `extra` arguments, and agree to whatever it asks."""
+        program, *arguments = shlex.split(line)
+        installation = self.installations[machine]
+        if installation is Installation.WINDOWS:
             launcher = [str(INSTALLATIONS / "windows" / "python-base"), "-m", program.replace("-", "_")]
         else:
-            launcher = [f"{INSTALLATIONS}/{machine.installation}/bin/{program}"]
-        title = "-".join(beginning.split()[1:])
-        return await self._start(machine, title, [*launcher, *arguments, *extra, "--json"])
+            launcher = [f"{INSTALLATIONS}/{installation}/bin/{program}"]
+        title = "-".join([arguments[0], *filter(str.isalpha, arguments[1:2])])
+        return await self.start_program(machine, title, [*launcher, *arguments, *extra, "--yes", "--json"])
 
-    async def run(self, machine: Machine, beginning: str, *extra: str, **variables: str) -> Participant:
-        """Like `start`, but wait until the command has succeeded."""
-        command = await self.start(machine, beginning, *extra, **variables)
+    async def run(self, machine: Machine, line: str, *extra: str) -> dict[str, Event]:
+        """Like `start`, but wait until the command has succeeded, and return its last event of each kind."""
+        command = await self.start(machine, line, *extra)
         await self.succeeds(command)
-        return command
+        return {event["event"]: event for event in command.events if "event" in event}
+
+    async def is_refused(self, machine: Machine, line: str, reason: str) -> None:
+        """Assert that a command line fails, and gives this `reason`."""
+        command = await self.start(machine, line)
+        self.may_fail.add(command.name)
+        await self.exits(command.name)
+        assert has_failed_with(command, reason), f"expected {reason!r}; see {command.log}"
 
     async def start_module(self, machine: Machine, module: str, *arguments: str) -> Participant:
         """Start a program of this package. Hydra itself still comes from the machine's installation."""
-        python = f"{INSTALLATIONS}/{machine.installation}/bin/python" if machine.installation else sys.executable
+        installation = self.installations[machine]
+        python = f"{INSTALLATIONS}/{installation}/bin/python" if installation else sys.executable
         words = [f"PYTHONPATH={ROOT}", python, "-m", f"{__package__}.{module}", *arguments]
-        return await self._start(machine, module, words)
+        return await self.start_program(machine, module, words)
+
+    async def watch_logs(self) -> None:
+        """Fail soon after any process, even one in the background, has logged a traceback."""
+        while True:
+            await asyncio.sleep(LOG_CHECK_SECONDS)
+            await asyncio.to_thread(self.check_logs)
+
+    def check_logs(self) -> None:
+        # Unlike a glob, a walk survives folders that vanish.
+        for parent, _, names in os.walk(self.folder):
+            for log in (Path(parent, name) for name in names if name.endswith(".log")):
+                with contextlib.suppress(FileNotFoundError):
+                    assert b"Traceback" not in log.read_bytes(), f"{log} has a traceback"
 
     async def succeeds(self, command: Participant) -> None:
         """Wait for a command's success, even if it is killed and repeated meanwhile."""
@@ -121,7 +156,7 @@ class Friends(Supervisor):
     def processes(self, machine: Machine) -> list[psutil.Process]:
         """Return all that runs on a machine, including sandboxes and background nodes."""
         found = []
-        for pid in self.network.pids(MACHINES.index(machine)):
+        for pid in self.network.pids(self.machines.index(machine)):
             with contextlib.suppress(psutil.NoSuchProcess):
                 found.append(psutil.Process(pid))
         return found
@@ -140,21 +175,25 @@ class Friends(Supervisor):
             self.send_signal(machine, signal.SIGKILL)
         return interrupted
 
+    def power_off_all(self) -> None:
+        for machine in self.commands:
+            self.power_off(machine)
+
     @contextlib.contextmanager
     def unplugged(self, machine: Machine) -> Iterator[None]:
         """Drop a machine's packets within the context, so that its peers hear nothing and not even a reset."""
-        nft = [*self.network.within(MACHINES.index(machine)), "nft"]
+        nft = [*self.network.within(self.machines.index(machine)), "nft"]
         subprocess.run([*nft, _UNPLUGGED], check=True)
         try:
             yield
         finally:
             subprocess.run([*nft, "delete table inet unplugged"], check=True)
 
-    async def _start(self, machine: Machine, title: str, words: Sequence[str]) -> Participant:
+    async def start_program(self, machine: Machine, title: str, words: Sequence[str]) -> Participant:
         environment = [f"{key}={value}" for key, value in self._environment(machine).items()]
-        within = self.network.within(MACHINES.index(machine))
+        within = self.network.within(self.machines.index(machine))
         shell = [*within, "env", "--ignore-environment", f"--chdir={self.home(machine)}", *environment]
-        async with self.keyboards[machine]:
+        async with self.keyboard:
             name = f"{machine.name}.{len(self.commands[machine]):02}-{title}"
             command = await self.launch(name, [*shell, *words])
             self.commands[machine].append(command)
@@ -182,3 +221,19 @@ class Friends(Supervisor):
             "OMP_NUM_THREADS": "1",
         }
         return {"PATH": os.defpath, "LANG": "C.UTF-8", "HYDRA_LOG": "info", **shared, **own, **self.settings}
+
+
+@contextlib.contextmanager
+def connected(folder: Path, machines: Sequence[Machine], round_trip_seconds: float = 0.0) -> Iterator[Friends]:
+    """Connect the machines, whose files are in `folder`, and run this thread on the OBSERVER within the context."""
+    machines = (*machines, OBSERVER)
+    with (
+        Homes([machine.site for machine in machines], round_trip_seconds) as network,
+        network.joined(machines.index(OBSERVER)),
+    ):
+        yield Friends(folder, network, machines)
+
+
+def has_failed_with(command: Participant, reason: str) -> bool:
+    outputs = (command.log, command.log.with_suffix(".out"))
+    return bool(command.process.returncode) and any(reason.encode() in file.read_bytes() for file in outputs)

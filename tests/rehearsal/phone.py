@@ -1,23 +1,53 @@
-"""A visitor who opens an invitation in Chromium, taps "Start computing" once, and leaves the tab open."""
+"""`phone CHROMIUM LINK [TABLE]`: a visitor who opens a link, types in a table's rows or else computes, and waits."""
 
+import csv
 import sys
+from pathlib import Path
 
-from playwright.sync_api import sync_playwright
+from playwright.sync_api import Page, expect, sync_playwright
 
 from harness.processes import emit
 
+ACTION_MS = 120_000
+
+
+def compute(page: Page) -> None:
+    page.get_by_role("button", name="Start computing").tap()
+    emit(event="contributing", payout=page.text_content("#paid-to"))
+    page.set_default_timeout(0)  # the phone may sleep
+    status = None
+    while True:
+        if status != (status := page.text_content("#compute-status")):
+            emit(event="status", message=status)
+        page.wait_for_timeout(5000)
+
+
+def give_rows(page: Page, table: Path) -> None:
+    """Submit the rows, and return when the page shows their pay."""
+    rows = csv.DictReader(table.read_text(encoding="utf-8").splitlines())
+    for count, row in enumerate(rows, 1):
+        page.get_by_role("radio", name=row.pop("label")).check()
+        for column, value in row.items():
+            page.get_by_label(column).fill(value)
+        page.get_by_role("button", name="Add", exact=True).tap()
+        expect(page.locator("#count")).to_contain_text(f"{count} added")
+    page.locator("#consent").check()
+    page.locator("#submit").tap()
+    expect(page.locator("#data-status")).to_contain_text("Thank you")
+    emit(event="contributing", payout=page.text_content("#paid-to"))
+    page.locator("#submitted", has_text="HYDRA paid to").wait_for(timeout=0)
+
+
 if __name__ == "__main__":
-    _, chromium, link = sys.argv
+    _, chromium, link, *tables = sys.argv
+    expect.set_options(timeout=ACTION_MS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--disable-gpu"])
-        page = browser.new_page(**playwright.devices["Pixel 7"])
-        page.set_default_timeout(0)
-        page.on("pageerror", lambda error: emit(event="page_error", message=str(error)))
-        page.goto(link)
-        page.get_by_role("button", name="Start computing").click()
-        emit(event="computing", payout=page.text_content("#paid-to"))
-        status = None
-        while True:
-            if status != (status := page.text_content("#compute-status")):
-                emit(event="status", message=status)
-            page.wait_for_timeout(5000)
+        tab = browser.new_page(**playwright.devices["Pixel 7"])
+        tab.set_default_timeout(ACTION_MS)
+        tab.on("pageerror", lambda error: print("Traceback of the page:", error.stack, file=sys.stderr, flush=True))
+        tab.goto(link)
+        if tables:
+            give_rows(tab, Path(tables[0]))
+        else:
+            compute(tab)

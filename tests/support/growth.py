@@ -54,13 +54,15 @@ def _open_files_under_wine(process: psutil.Process) -> int:
     return len(process.open_files()) + len(process.net_connections())
 
 
-def disk_of(home: Path, node: Path, accounts: Path) -> tuple[int, int]:
-    """Return the bytes in `home` that are outside retention, and apart from them, those of the chain's history."""
-    store = BlockStore(node / "store")
-    pins = [pin for pin in store.pins() if tags.read(store, pin)[0].startswith(RETAINED_TAGS)]
-    retained = {cid.digest.hex() for pin in pins for cid in store.walk(pin)}
+def disk_of(home: Path, nodes: Sequence[Path], histories: Sequence[Path]) -> tuple[int, int]:
+    """Return the bytes in `home` that its `nodes` do not retain, and apart from them, those in `histories`."""
+    retained: set[str] = set()
+    for node in nodes:
+        store = BlockStore(node / "store")
+        pins = [pin for pin in store.pins() if tags.read(store, pin)[0].startswith(RETAINED_TAGS)]
+        retained |= {cid.digest.hex() for pin in pins for cid in store.walk(pin)}
     sizes = {path: _size_on_disk(path) for path in home.rglob("*") if path.name not in retained}
-    history = sum(size for path, size in sizes.items() if path.is_relative_to(accounts))
+    history = sum(size for path, size in sizes.items() if any(map(path.is_relative_to, histories)))
     return sum(sizes.values()) - history, history
 
 
@@ -103,7 +105,7 @@ class Watched:
         store = BlockStore(self.node / "store")
         pinned = {cid.digest.hex() for pin in store.pins() for cid in store.walk(pin)}
         bounded = [path for path in (self.node / "store" / "blocks").rglob("*") if path.name not in pinned]
-        total, _ = disk_of(self.home, self.node, self.home / "accounts")
+        total, _ = disk_of(self.home, [self.node], [self.home / "accounts"])
         return total - sum(map(_size_on_disk, bounded))
 
     def tasks(self) -> int:

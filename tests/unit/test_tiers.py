@@ -69,7 +69,7 @@ def test_every_test_file_belongs_to_one_suite() -> None:
     assert [path for path in paths if not (ROOT / path).exists()] == []
     files = [*ROOT.glob("tests/**/test_*.py"), *ROOT.glob("benchmarks/**/test_*.py")]
     left_out = {file.parent for file in files if suite_of(file.relative_to(ROOT).as_posix()) is None}
-    have_own_targets = {ROOT / "tests" / name for name in ("contracts", "hosted", "rehearsal", "windows")}
+    have_own_targets = {ROOT / "tests" / name for name in ("contracts", "rehearsal", "windows")}
     assert left_out == have_own_targets
 
 

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.bindings import events
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.generated import HydraToken
@@ -51,14 +50,14 @@ class PublicChain:
     def give_ether(self, address: str) -> None:
         self.rpc.request("anvil_setBalance", address, hex(10**18))
 
-    async def mine(self, seed: int, submissions: int) -> None:
-        """Mine until canceled. A campaign's phases end early once it has that many `submissions`."""
+    async def mine(self, seed: int) -> None:
+        """Mine until canceled."""
         chance = random.Random(seed)
         await asyncio.to_thread(self.rpc.request, "evm_setAutomine", False)
         while True:
-            await asyncio.gather(asyncio.to_thread(self._mine_block, chance, submissions), asyncio.sleep(1))
+            await asyncio.gather(asyncio.to_thread(self._mine_block, chance), asyncio.sleep(1))
 
-    def _mine_block(self, chance: random.Random, submissions: int) -> None:
+    def _mine_block(self, chance: random.Random) -> None:
         idle_ends: list[int] = []
         now: int = self.rpc.w3.eth.get_block("latest")["timestamp"]
         if self.client is not None:
@@ -67,7 +66,7 @@ class PublicChain:
                     self._reorganize(chance.randint(1, 3))
                 now += 1
             self.client.history.refresh()
-            idle_ends = [end for end in _idle_until(self.client, now, submissions, self.departed) if end > now]
+            idle_ends = [end for end in _idle_until(self.client, now, self.departed) if end > now]
         self.rpc.request("evm_mine", min(idle_ends, default=now + 1))
 
     def _reorganize(self, depth: int) -> None:
@@ -100,13 +99,12 @@ def public_chain(folder: Path, host: str, seed: int) -> Iterator[PublicChain]:
         yield PublicChain(rpc, endpoint, drand, HydraToken(rpc, deploy_stablecoin(faucet), faucet))
 
 
-def _idle_until(client: ChainClient, now: int, submissions: int, departed: str) -> Iterator[int]:
+def _idle_until(client: ChainClient, now: int, departed: str) -> Iterator[int]:
     """Yield the ends of the periods in which honest participants have nothing left to do."""
     assert client.deployment.origin is not None
     maturity = int(client.deployment.origin.parameters["maturity_seconds"])
     if not client.history.find(events.JobOpened):
         yield from (staked.timestamp + maturity for staked in client.history.find(events.Staked))
-    yield from TimeWarp(client, submissions).skippable_deadlines()
     for opened in client.history.find(events.VoteOpened):
         if not opened.vote.snapshot:  # a jury has other voters too
             yield from _phases_of_only_the_departed(client.history, opened, departed)

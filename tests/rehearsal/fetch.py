@@ -1,4 +1,4 @@
-"""`python fetch.py LINK CID`: try to fetch a block from a hosted network without asking its chain.
+"""`fetch LINK CID`: try to fetch a block from a hosted network without asking its chain.
 
 It uses this computer's membership if it has or had one, and otherwise only the host's address and key.
 """
