@@ -85,8 +85,10 @@ class HostEndpoint(RpcEndpoint):
                 raise NoResponseError(_describe(error), timed_out=isinstance(error, TimeoutError)) from None
             raise
         with self._lock:
-            self._idle.append((connection, time.monotonic()))
-            if len(self._idle) > IDLE_CONNECTIONS:
+            now = time.monotonic()
+            self._idle.append((connection, now))
+            # Polls reuse only the latest connection, so those of a past burst would stay open for good.
+            while len(self._idle) > IDLE_CONNECTIONS or now - self._idle[0][1] > MAX_IDLE_SECONDS:
                 oldest, _ = self._idle.popleft()
                 oldest.close()
         return HTTPStatus.OK, response

@@ -1,0 +1,40 @@
+"""A member's connections to the chain of its host."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from hydra_node.chain.rpc import channel, greeting
+from hydra_node.chain.rpc.hosted import HostAccess
+from hydra_node.devnet.chains import free_port
+from hydra_node.hosting.endpoint import Caller, ChainEndpoint
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerNode
+
+BURST = 3
+
+
+async def test_a_member_that_keeps_polling_closes_the_connections_of_a_burst(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(channel, "MAX_IDLE_SECONDS", 0.2)
+    all_asking = asyncio.Barrier(BURST)
+
+    async def meet() -> int:
+        return await all_asking.wait()
+
+    async def poll() -> int:
+        return 0
+
+    caller = Caller({"meet": meet, "poll": poll})
+    endpoint = ChainEndpoint(lambda *_: None, lambda _: caller)
+    identity, port = Identity.from_seed(bytes(32)), free_port()
+    member = channel.HostEndpoint(HostAccess(identity.public_key, bytes(range(32)), (f"127.0.0.1:{port}",)))
+    async with PeerNode.start(identity, "127.0.0.1", port) as host, contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(endpoint.close)
+        host.transport.share_port(greeting.PROTOCOL, endpoint.authenticate)
+        await asyncio.gather(*(asyncio.to_thread(member.attempt, "meet", [], 10) for _ in range(BURST)))
+        assert len(caller.connections) == BURST
+
+        async with asyncio.timeout(10):
+            while sum(not serving.done() for serving in caller.connections) > 1:
+                await asyncio.to_thread(member.attempt, "poll", [], 10)
