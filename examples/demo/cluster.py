@@ -194,11 +194,11 @@ class Cluster(Supervisor):
             else:
                 await self.spawn(node, "examples.demo.adversaries.trainer", node.attack, "--stake", stake)
 
-    async def open_job(self, *arguments: str) -> None:
+    async def open_job(self, *arguments: str, stake: str = STAKE) -> None:
         """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
-        await self.start_validators(STAKE)
+        await self.start_validators(stake)
         await self.spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
-        await self.start_trainers(STAKE)
+        await self.start_trainers(stake)
         await self.event(SPONSOR, "job_created")
 
     async def finish(self) -> Outcome:

@@ -16,6 +16,7 @@ from hydra_node.system.supervisor import Event, ProcessFailedError
 
 TRAINERS = (Node("ann"), Node("bob"))
 VALIDATOR = Node("vera")
+STAKE = "100000 HYDRA"  # more than any default job asks for
 STALL_SECONDS = 3600.0  # planning is silent while it prepares a large dataset
 
 _OTHER_MODES = ("--local", "--dry-run", "--no-wait")
@@ -62,13 +63,15 @@ async def run(folder: Path, chain: str, options: Sequence[str], screen: Screen) 
         if name == SPONSOR and event["event"] not in _UNTOLD:
             for line in event.get("message", "").splitlines():
                 screen.stage(line)
+        if event["event"] == "plan":
+            screen.stage("That is the plan for a real network. Here, nothing is published, and the tokens are free.")
 
     screen.stage("Two trainers and a validator start on a private chain. Your data stays on this machine.")
     async with Cluster.start(folder, TRAINERS, [VALIDATOR], on_event, chain=chain, cleanup=True, eager=True) as cluster:
         cluster.stall_seconds = STALL_SECONDS
         screen.offer_dashboard(folder)
         try:
-            await cluster.open_job(*with_defaults(options, "--personal-data=keep"))  # nothing is published
+            await cluster.open_job(*with_defaults(options, "--personal-data=keep"), stake=STAKE)  # nothing is published
             await cluster.until(lambda: _has_begun(cluster), "the first step")
             await cluster.exits(SPONSOR, *(node.name for node in TRAINERS))
         except ProcessFailedError:
