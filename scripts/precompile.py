@@ -5,6 +5,7 @@ processes of a first run compile the same ones at once, and a sandbox, which can
 """
 
 import compileall
+import gc
 import importlib
 from concurrent.futures import ProcessPoolExecutor
 
@@ -13,9 +14,11 @@ MODULES = ("hydra_node.devnet.embedded.evm", "hydra_validator.cli", "hydra_valid
 
 
 def compile_kernels() -> None:
-    from hydra_node.compute.exact import self_test
+    from hydra_node.compute.engine import kernels
+    from hydra_validator.scoring import linalg
 
-    self_test.check()
+    kernels.compile_kernels()
+    linalg.compile_kernels()
 
 
 def compile_modules() -> None:
@@ -26,6 +29,7 @@ def compile_modules() -> None:
 
 
 if __name__ == "__main__":
+    gc.disable()  # importing and compiling leave little garbage, but trigger many collections
     with ProcessPoolExecutor(max_workers=1) as pool:
         kernels = pool.submit(compile_kernels)
         compile_modules()

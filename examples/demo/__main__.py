@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 from rich.console import Console
 
-from examples.demo import kernels, own_data, program, story, workspace
+from examples.demo import own_data, program, story, workspace
 from examples.demo.screen import Screen
 from examples.demo.summary import print_report
 from hydra_node.devnet import chains
@@ -39,7 +39,7 @@ def main(
     elif context.args:
         raise InvalidOptionError(f"{context.args[0]} needs your own data", remedy="add DATA=path, or --data path")
 
-    with workspace.locked(out) as folder, kernels.compiling(folder), Screen(Console(stderr=as_json)) as screen:
+    with workspace.locked(out) as folder, Screen(Console(stderr=as_json)) as screen:
         out.unlink(missing_ok=True)
         if data:
             model = own_data.new_model_folder(out.parent / "models", data)
