@@ -63,8 +63,15 @@ help:
 
 # --- demos ------------------------------------------------------------------------------------------------------------
 
+# Only the command line sets these: other programs use the same names in the environment.
+DATA :=
+MODEL :=
+# A stranger may have named the file. So neither the shell nor make may expand it, as make would to export it.
+unexport DATA MODEL
+option = $(if $(value $(2)),$(1) '$(subst ','\'',$(value $(2)))')
+
 demo: $(RUNTIME) $(if $(filter ganache anvil,$(CHAIN)),$(NODE) $(BROWNIE)) ## buy data and train among cheats (SEED=n CHAIN=ganache), or on your own (DATA=path MODEL=name ARGS=options)
-	$(PY) -m examples.demo --chain $(CHAIN) --seed $(SEED) $(if $(DATA),--data "$(DATA)") $(if $(MODEL),--model "$(MODEL)") $(ARGS)
+	$(PY) -m examples.demo --chain $(CHAIN) --seed $(SEED) $(call option,--data,DATA) $(call option,--model,MODEL) $(ARGS)
 
 # --- tests ------------------------------------------------------------------------------------------------------------
 
@@ -314,6 +321,7 @@ release: $(DEV) ## build dist/ with an SBOM, and run the demo against the wheel 
 	cp $(LOCK) dist/
 	$(RELEASE)/clean/bin/python -m examples.demo --out $(RELEASE)/demo-report.json
 
-clean: ## remove environments, caches and build output
-	rm -rf build dist out cache reports .home .mypy_cache .ruff_cache .pytest_cache .hypothesis node_modules \
+clean: ## remove environments, caches and build output, except your models in build/models
+	test ! -d build || find build -mindepth 1 -maxdepth 1 ! -name models -exec rm -rf {} +
+	rm -rf dist out cache reports .home .mypy_cache .ruff_cache .pytest_cache .hypothesis node_modules \
 		$(VENV) .venv-contracts .venv-slither .venv-others node/*.egg-info

@@ -1,6 +1,6 @@
 """The demo's working directory, identified by a marker file and locked by one run at a time.
 
-Each run deletes the previous run's files, so a directory without the marker is never touched.
+Each run deletes the previous run's files, so a directory without the marker is never touched, nor is its report.
 """
 
 from collections.abc import Iterator
@@ -33,8 +33,9 @@ def locked(report: Path) -> Iterator[Path]:
     if report.is_dir():
         raise WorkspaceError(f"{report} is a directory", expected="a file path for the report")
     folder = path_for(report)
-    if folder.exists() and not (folder / MARKER).is_file():
-        raise WorkspaceError(f"{folder} was not created by the demo", remedy="move it, or choose another --out")
+    for path in (folder, report):
+        if path.exists() and not (folder / MARKER).is_file():
+            raise WorkspaceError(f"{path} was not created by the demo", remedy="move it, or choose another --out")
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lock = FileLock(folder / MARKER)
@@ -42,6 +43,7 @@ def locked(report: Path) -> Iterator[Path]:
     except Timeout:
         raise WorkspaceError(f"another demo is using {folder}", remedy="wait, or choose another --out") from None
     try:
+        folder.chmod(0o700)  # it receives copies of the user's data
         _clear(folder)
         yield folder
     finally:

@@ -50,3 +50,22 @@ def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
     with pytest.raises(workspace.WorkspaceError, match="is a directory"), workspace.locked(tmp_path):
         pass
     assert list(tmp_path.iterdir()) == []
+
+
+def test_a_report_replaces_only_an_earlier_report(tmp_path: Path) -> None:
+    data = tmp_path / "tickets.json"
+    data.write_text("years of work")
+    with pytest.raises(workspace.WorkspaceError, match="was not created by the demo"), workspace.locked(data):
+        pass
+    assert list(tmp_path.iterdir()) == [data]
+
+    report = tmp_path / "report.json"
+    for _ in range(2):
+        with workspace.locked(report):
+            report.write_text("{}")
+
+
+@not_on_windows("file modes")
+def test_other_users_cannot_read_the_copies_of_the_data(tmp_path: Path) -> None:
+    with workspace.locked(tmp_path / "report.json") as folder:
+        assert folder.stat().st_mode & 0o077 == 0
