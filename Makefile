@@ -184,7 +184,7 @@ install_into = $(UV_INSTALL) --python $(1) $(2) || \
 # Installs torch into the environment $(1), without its dependencies (decision 0121). On Linux, the default build
 # downloads 3 GB for CUDA. So a build that pip finds on this machine comes first, and then the one that uv finds.
 define install_torch
-	@{ $(PIP) download $(PIP_ARGS) -c $(LOCK) --no-deps --no-index --dest $(1)/wheels torch 2>/dev/null && \
+	@{ test $(TORCH) = cpu && $(PIP) download $(PIP_ARGS) -c $(LOCK) --no-deps --no-index --dest $(1)/wheels torch 2>/dev/null && \
 		$(UV_INSTALL) --python $(1) -c $(LOCK) --no-deps --no-index --find-links $(1)/wheels torch; } || \
 		$(UV_INSTALL) --python $(1) -c $(LOCK) --no-deps --torch-backend $(TORCH) torch || \
 		$(if $(filter cpu,$(TORCH)),echo "found no CPU build of torch; the default build downloads 3 GB on Linux",exit 2)
@@ -243,7 +243,7 @@ $(ARM): $(DEV) scripts/arm.sh
 # Each role of the rehearsal gets the wheel with only its own extra. The wheel is built from the source distribution.
 $(REHEARSAL)/.installed: $(DEV) scripts/wine.sh $(wildcard $(shell git ls-files node validator 2>/dev/null)) \
 		| $(REHEARSAL)/sponsor/.torch $(REHEARSAL)/validator/.torch
-	$(VENV)/bin/uv build --quiet --clear --python $(PY) --out-dir $(@D)/dist
+	$(UV) build --quiet --clear --python $(PY) --out-dir $(@D)/dist
 	$(PYTHON) -m venv --without-pip $(@D)/base
 	$(call install_wheel,base,)
 	$(call install_wheel,sponsor,[sponsor])
@@ -251,7 +251,7 @@ $(REHEARSAL)/.installed: $(DEV) scripts/wine.sh $(wildcard $(shell git ls-files 
 	scripts/wine.sh $(@D)/windows $(@D)/dist/*.whl
 	@touch $@
 
-install_wheel = $(VENV)/bin/uv pip install --quiet --compile-bytecode --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \
+install_wheel = $(UV_INSTALL) --compile-bytecode --python $(REHEARSAL)/$(1) -c $(LOCK) --reinstall-package hydra-node \
 	"$$(echo $(REHEARSAL)/dist/*.whl)$(2)"
 
 $(REHEARSAL)/%/.torch: | $(UV)

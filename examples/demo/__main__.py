@@ -39,6 +39,7 @@ def main(
     elif context.args:
         raise InvalidOptionError(f"{context.args[0]} needs your own data", remedy="add DATA=path, or --data path")
 
+    workspace.require_replaceable(out, out)
     with workspace.locked(out) as folder, Screen(Console(stderr=as_json)) as screen:
         out.unlink(missing_ok=True)
         if data:

@@ -1,6 +1,6 @@
 """The demo's working directory, identified by a marker file and locked by one run at a time.
 
-Each run deletes the previous run's files, so a directory without the marker is never touched, nor is its report.
+Each run deletes the previous run's files, so a directory without the marker is never touched.
 """
 
 from collections.abc import Iterator
@@ -24,6 +24,12 @@ def path_for(report: Path) -> Path:
     return report.parent / f"{report.stem}.files"
 
 
+def require_replaceable(path: Path, report: Path) -> None:
+    """Raise WorkspaceError if `path` exists, although no demo has run with this `report`."""
+    if path.exists() and not (path_for(report) / MARKER).is_file():
+        raise WorkspaceError(f"{path} was not created by the demo", remedy="move it, or choose another --out")
+
+
 @contextmanager
 def locked(report: Path) -> Iterator[Path]:
     """Lock the workspace of `report`, and delete what the previous run left in it.
@@ -33,9 +39,7 @@ def locked(report: Path) -> Iterator[Path]:
     if report.is_dir():
         raise WorkspaceError(f"{report} is a directory", expected="a file path for the report")
     folder = path_for(report)
-    for path in (folder, report):
-        if path.exists() and not (folder / MARKER).is_file():
-            raise WorkspaceError(f"{path} was not created by the demo", remedy="move it, or choose another --out")
+    require_replaceable(folder, report)
     try:
         folder.mkdir(parents=True, exist_ok=True)
         lock = FileLock(folder / MARKER)

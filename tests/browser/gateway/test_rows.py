@@ -195,6 +195,17 @@ def test_a_posted_photo_is_labeled(host: Hosted, browser: Browser, tmp_path: Pat
     page.get_by_role("radio", name="unripe").check()
     check_layout(page, "rows-label")
     tap(page, "Add")
+    shows(page, "#count", "1 added")
+
+    # Consent lapses when others take a part of the guarantee.
+    page.locator("#consent").check()
+    smaller = {"invited": False, "room": 1, "unchecked": 0, "min_items": 1}
+    page.route("**/admission?*", lambda route: route.fulfill(json=smaller))
+    shows(page, "#admission", "falls to 0")
+    assert not page.locator("#consent").is_checked()
+    page.unroute("**/admission?*")
+    shows(page, "#admission", "You are invited")
+
     rows = submit_and_buy(page, campaign, tmp_path)
     labels = {Image.open(io.BytesIO(row["image"]["bytes"])).getpixel((0, 0)): row["label"] for row in rows}
     assert labels[0, 255, 0] == labels[0, 128, 0] != labels[255, 0, 0]

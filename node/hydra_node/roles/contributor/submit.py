@@ -76,6 +76,7 @@ class PreparedSubmission:
     """A packed payload, not yet encrypted even if the campaign is `sealed`, and the values to reveal for it.
 
     `admission` has the conditions that the contributor has agreed to. Without it, those at the commitment apply.
+    With `only_resume`, the contributor has agreed to no new commitment at all.
     """
 
     payload: bytes
@@ -84,6 +85,7 @@ class PreparedSubmission:
     columns: tuple[Column, ...] = ()
     sealed: bool = False
     admission: Admission | None = None
+    only_resume: bool = False
 
     def reveal_args(self, cid: str, keys: sealing.Keys | None = None) -> RevealArgs:
         """Return what is revealed on chain for the payload at `cid`, given its `keys` if it is sealed."""
@@ -216,6 +218,10 @@ class Submitter:
         await wait_for_committee(self._client, self._campaign, self._report)
         # Everything that the reveal needs is on disk before the bond is at stake.
         payload, keys, opening = await asyncio.to_thread(self._derive, prepared)
+        if prepared.only_resume and self._commit_event(opening) is None:
+            raise NotRevealedError(
+                "the submission has just lost its place", remedy="submit the data again, to see the current terms"
+            )
         if keys is not None:
             self._keys = self._keys or KeyExchange(self._host, self._client)  # which serves them
             record = KeyRecord(Cid.parse(opening.cid), self._campaign, keys, opening.items_root)

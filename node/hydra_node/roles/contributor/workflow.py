@@ -84,7 +84,9 @@ def submit(
     with open_table(data, columns, session.note, publishes=True) as table:
         client = session.signer
         policy, prepared, is_committed = session.run(prepare)
-    if not is_committed:
+    if is_committed:
+        prepared = replace(prepared, only_resume=True)
+    else:
         admission = _admit(client, campaign, policy, link_key)
         admission.require_room(prepared.item_count)
         if prepared.item_count > admission.guaranteed and not beyond_budget:

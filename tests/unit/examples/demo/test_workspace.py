@@ -55,8 +55,8 @@ def test_report_path_must_not_be_a_directory(tmp_path: Path) -> None:
 def test_a_report_replaces_only_an_earlier_report(tmp_path: Path) -> None:
     data = tmp_path / "tickets.json"
     data.write_text("years of work")
-    with pytest.raises(workspace.WorkspaceError, match="was not created by the demo"), workspace.locked(data):
-        pass
+    with pytest.raises(workspace.WorkspaceError, match="was not created by the demo"):
+        workspace.require_replaceable(data, data)
     assert list(tmp_path.iterdir()) == [data]
 
     report = tmp_path / "report.json"

@@ -97,6 +97,14 @@ async def test_a_submission_that_a_reorg_renumbered_is_revealed(
     assert client.submissions.reveal.call_args.args[0] == 2
 
 
+async def test_resuming_never_pays_for_a_new_commitment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(submit, "wait_for_committee", AsyncMock())
+    client = client_of()
+    with pytest.raises(submit.NotRevealedError, match="lost its place"):
+        await submitter_in(tmp_path, client).contribute(replace(SEALED, only_resume=True), wait=False)
+    client.submissions.commit.assert_not_called()
+
+
 async def test_a_wait_for_absent_validators_is_explained_and_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

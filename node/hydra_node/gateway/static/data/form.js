@@ -132,6 +132,8 @@ export class Form {
     const admission = await fetchAdmission(this.chain, latest.number);
     const isChosen = () => latest.number === this.campaign.number; // the visitor may choose another meanwhile
     if (!isChosen()) return;
+    // Consent was to the earlier guarantee, and a tap may already be on its way.
+    if (admission.unchecked < Math.min(this.items.length, this.admission.unchecked)) field("consent").checked = false;
     this.admission = admission;
     showAdmission(latest.number, admission);
     this.#showCount();
