@@ -1,9 +1,12 @@
 """What an idle machine holds. It must not grow from job to job."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
+
+import psutil
 
 from tests.rehearsal.machines import WINDOWS, Friends, Machine
 from tests.support.growth import MAX_SLOPES, Usage, disk_of, slope, usage_of
@@ -22,7 +25,8 @@ class Footprint(NamedTuple):
     Attributes:
         memory: That of all processes, without mapped files.
         threads: Those of all processes.
-        open_files: Those of all processes, including sockets.
+        open_files: Those of all processes, including network sockets.
+        unix_sockets: Those of all processes. A relayed connection has two, for as long as its peer stays online.
         disk: What is outside retention.
         history: The chain's events, the wallet's transactions and a host's chain, which are kept for good.
     """
@@ -30,12 +34,14 @@ class Footprint(NamedTuple):
     memory: int
     threads: int
     open_files: int
+    unix_sockets: int
     disk: int
     history: int
 
     def __str__(self) -> str:
         disk = f"{self.disk / 1e6:.2f} MB of disk, {self.history / 1e6:.2f} MB of history"
-        return f"{self.memory / 1e6:.0f} MB of memory, {self.threads} threads, {self.open_files} open files, {disk}"
+        files = f"{self.open_files} open files, {self.unix_sockets} Unix sockets"
+        return f"{self.memory / 1e6:.0f} MB of memory, {self.threads} threads, {files}, {disk}"
 
 
 async def of_idle(friends: Friends, machines: Sequence[Machine]) -> dict[Machine, Footprint]:
@@ -46,8 +52,9 @@ async def of_idle(friends: Friends, machines: Sequence[Machine]) -> dict[Machine
         samples.append({machine: await asyncio.to_thread(_of_processes, friends, machine) for machine in machines})
     footprints = {}
     for machine in machines:
-        least = Usage.least([sample[machine] for sample in samples])
-        footprints[machine] = Footprint(*least, *await asyncio.to_thread(_on_disk, friends.home(machine)))
+        usages, unix_sockets = zip(*(sample[machine] for sample in samples), strict=True)
+        on_disk = await asyncio.to_thread(_on_disk, friends.home(machine))
+        footprints[machine] = Footprint(*Usage.least(usages), min(unix_sockets), *on_disk)
     return footprints
 
 
@@ -58,12 +65,16 @@ def check_growth(
     jobs = len(footprints) - 1
     for machine in footprints[0]:
         series = {name: [getattr(each[machine], name) for each in footprints] for name in Footprint._fields}
-        changes = [f"{name} {values[-1] / values[0] - 1:+.0%}" for name, values in series.items()]
+        changes = [f"{name} {values[-1] / values[0] - 1:+.0%}" for name, values in series.items() if values[0]]
         say(f"{machine.name} over the last {jobs} jobs: {', '.join(changes)}")
         disk = series["disk"]
         assert disk[-1] <= max(MAX_GROWTH * disk[0], disk[0] + jobs * DISK_PER_JOB), f"{machine.name}'s disk: {disk}"
         if machine in crashed:
             continue
+        # Whether two machines are connected depends on whether they have met since their last mishaps.
+        sockets = series["unix_sockets"]
+        other_machines = len(footprints[0]) - 1
+        assert sockets[-1] <= sockets[0] + 2 * other_machines, f"{machine.name}'s Unix sockets: {sockets}"
         for name, noise in NOISE.items():
             values = series[name]
             complaint = f"{machine.name}'s {name} grows from job to job: {values}"
@@ -78,6 +89,23 @@ def _on_disk(home: Path) -> tuple[int, int]:
     return disk_of(home, nodes, histories)
 
 
-def _of_processes(friends: Friends, machine: Machine) -> Usage:
-    usages = [usage_of(process, is_under_wine=machine is WINDOWS) for process in friends.processes(machine)]
-    return Usage(*map(sum, zip(Usage(0, 0, 0), *usages, strict=True)))
+def _of_processes(friends: Friends, machine: Machine) -> tuple[Usage, int]:
+    """Return what a machine's processes hold, and apart from that, the number of their Unix sockets."""
+    processes = friends.processes(machine)
+    usages = [usage_of(process, is_under_wine=machine is WINDOWS) for process in processes]
+    total = Usage(*map(sum, zip(Usage(0, 0, 0), *usages, strict=True)))
+    unix_sockets = 0 if machine is WINDOWS else sum(map(_count_unix_sockets, processes))
+    return total._replace(open_files=total.open_files - unix_sockets), unix_sockets
+
+
+def _count_unix_sockets(process: psutil.Process) -> int:
+    """Read the process's own table of sockets, since psutil knows only those of this network namespace."""
+    folder = Path("/proc", str(process.pid))
+    count = 0
+    with contextlib.suppress(OSError):  # it has just exited
+        _, *rows = (folder / "net" / "unix").read_text(encoding="latin-1").splitlines()
+        sockets = {f"socket:[{row.split()[6]}]" for row in rows}
+        for descriptor in (folder / "fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):  # it has just been closed
+                count += descriptor.readlink().name in sockets
+    return count
