@@ -135,10 +135,10 @@ class _Endpoint:
         async with self._writing:
             while (data := self._reorder_buffer.pop(self._next, None)) is not None:
                 self._next += 1
-                if data:
-                    writer.write(data)
-                else:
+                if not data:
                     writer.close()
+                elif not writer.is_closing():  # the peer sends on until it learns of a close, and uvloop would raise
+                    writer.write(data)
             with contextlib.suppress(ConnectionError):
                 await writer.drain()
 
