@@ -51,7 +51,7 @@ def test_photos_become_a_dataset_and_a_model(tmp_path: Path) -> None:
     card = (tmp_path / "out" / "dataset" / "README.md").read_text()
     assert "CC0-1.0" in card and f"| {data.features['label'].names[0]} | {PER_CLASS} | {PER_CLASS} |" in card
     claimed = re.search(r"([\d.]+) HYDRA claimed", printed)
-    full_price = 0.95 * CLASSES * PER_CLASS  # the reward pays for 100 photos
+    full_price = 95 / 500 * CLASSES * PER_CLASS  # after the fee, the reward pays for 500 photos
     assert claimed and 0.85 * full_price <= float(claimed[1]) <= full_price
     assert re.search(r"the trainer claimed [1-9][\d.]* HYDRA", printed)
     metrics = json.loads((tmp_path / "out" / "model" / "metrics.json").read_text())
