@@ -113,6 +113,15 @@ contract InvitationsTest is World {
         submissions.commit(id, pending, FUNDS);
     }
 
+    function test_an_invitation_has_an_item_and_fits_the_campaign() public {
+        uint32[2] memory counts = [0, campaignTerms.maxTotalItems + 1];
+        for (uint256 i = 0; i < counts.length; ++i) {
+            outOfRange();
+            by(SPONSOR);
+            submissions.invite(id, _only(WORKER), counts[i], false);
+        }
+    }
+
     function test_a_campaign_can_refuse_strangers() public {
         campaignTerms.invitedOnly = true;
         id = openCampaign();
