@@ -20,6 +20,7 @@ import json
 import shlex
 import shutil
 import socket
+import subprocess
 import sys
 from pathlib import Path
 
@@ -114,6 +115,20 @@ def free_port() -> int:
         return int(probe.getsockname()[1])
 
 
+def solc_launcher(node: str, compiler: Path) -> str:
+    """Return a shell script that runs the compiler, but answers `--version` itself.
+
+    Brownie asks for the version once for each contract, and loading the compiler takes a second every time.
+    """
+    command = [node, str(compiler)]
+    version = subprocess.check_output([*command, "--version"], text=True)
+    return (
+        "#!/bin/sh\n"
+        f'if [ "$1" = --version ]; then printf %s {shlex.quote(version)}; exit; fi\n'
+        f'exec {shlex.join(command)} "$@"\n'
+    )
+
+
 def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     """Write everything below `home`; existing files are replaced."""
     drop_stale_build()
@@ -123,8 +138,8 @@ def make_home(home: Path, node: str, url: str, chain_id: int) -> None:
     home.mkdir(parents=True, exist_ok=True)
     compiler = home / "solc.js"
     compiler.write_text(SOLC.format(root=json.dumps(str(ROOT))))
+    executable(home / ".solcx" / f"solc-v{SOLC_VERSION}", solc_launcher(node, compiler))
     run = f"#!/bin/sh\nexec {shlex.quote(node)} "
-    executable(home / ".solcx" / f"solc-v{SOLC_VERSION}", f'{run}{shlex.quote(str(compiler))} "$@"\n')
     ganache = ROOT / "node_modules" / "ganache" / "dist" / "node" / "cli.js"
     launcher = home / "bin" / "ganache-cli"
     executable(launcher, f'{run}{shlex.quote(str(ganache))} "$@"\n')
