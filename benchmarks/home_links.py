@@ -14,6 +14,7 @@ UPnP. It needs two idle cores, nftables and miniupnpd.
   the start of its first step to the end of its last. `one` runs the synchronous job that the planner makes for a single
   trainer, and is charged only its CPU time at a fifth of a core. If it never reaches that loss, its whole job counts.
 - `throughput` is the ratio of the samples per second, whatever the loss.
+- `simulated` has the `training` time that `support.home_time` predicts for the same job, as for `model_quality`.
 - `relayed` is the bytes that any peer has relayed, over all that hosts have sent, both from the first step on.
   `relayed_download` is the bytes relayed before that, while connections were still finding their direct paths.
 
@@ -63,7 +64,7 @@ import tomlkit
 from rich.console import Console
 
 from benchmarks.allreduce import run
-from benchmarks.support import result
+from benchmarks.support import home_time, lockstep_swarm, result
 from benchmarks.support.lone_trainer import learning_curve, seconds_to_reach
 from benchmarks.support.synchronous import Baseline
 from benchmarks.support.utilization import StepTime, Work, step_time, utilization
@@ -80,6 +81,7 @@ from harness.planning import store_program
 from harness.processes import receive
 from harness.single_process import evaluate
 from hydra_node.compute.engine.evaluate import read_checkpoint
+from hydra_node.compute.engine.profiler import build_model_within_memory
 from hydra_node.compute.engine.workload import ComputeTiming
 from hydra_node.compute.inputs import open_program, open_samples
 from hydra_node.compute.spec import TrainingSpec, parse, vector_format
@@ -101,6 +103,7 @@ HOMES = tuple(Home(rate=20 * MBIT, upnp=index % 2 == 0) for index in range(6))
 HOMES_RTT = 0.04
 CPU_LIMIT = 0.2
 LORA_RANK = 8
+TIMED_STEPS = 3  # from which the job is simulated
 CASES = ("homes", "lora", "scratch")
 SCHEDULES = {"lora": (48, 48), "scratch": (100, 192)}
 """The default inner steps per outer step, and samples per inner step over all trainers."""
@@ -144,6 +147,7 @@ class Trained(NamedTuple):
 
     Attributes:
         spec: As the planner made it.
+        samples_per_s: The speed of one core, as the planner measured it.
         checkpoint: The final model.
         samples: Those in certified steps.
         timings: For each outer step, those of its contributions by the trainer's host.
@@ -152,6 +156,7 @@ class Trained(NamedTuple):
     """
 
     spec: TrainingSpec
+    samples_per_s: float
     checkpoint: bytes
     samples: int
     timings: list[dict[int, ComputeTiming]]
@@ -251,7 +256,8 @@ async def run_job(
         await cluster.until(sample_traffic, "the first step")
         outcome = await cluster.finish()
         sent, ended = list(network.sent), time.time()
-        spec = parse(json.dumps((await cluster.event(SPONSOR, "plan"))["spec"]).encode())
+        plan = await cluster.event(SPONSOR, "plan")
+        spec = parse(json.dumps(plan["spec"]).encode())
         timings = committed_work(cluster, outcome)
         started = min(timing.started for timing in timings[0].values())
         download = max((count for at, count in traffic if at <= started), default=0)
@@ -273,7 +279,8 @@ async def run_job(
         model = await final_checkpoint(cluster.client, cluster.ipfs, outcome.job)
         checkpoint = await asyncio.to_thread(cluster.ipfs.cat, model)
         samples = sum(each.samples for each in accounts)
-        return Trained(spec, checkpoint, samples, timings, finished_at[-1] - started, sum(sent) - download)
+        seconds = finished_at[-1] - started
+        return Trained(spec, plan["samples_per_s"], checkpoint, samples, timings, seconds, sum(sent) - download)
 
 
 def committed_work(cluster: Cluster, outcome: Outcome) -> list[dict[int, ComputeTiming]]:
@@ -298,6 +305,17 @@ def relayed_since(folder: Path, since: float) -> int:
     )
 
 
+def simulate_homes(folder: Path, trained: Trained, seed: int) -> float:
+    """Return the seconds that the six homes should take, from the CPU time of a few steps in this process."""
+    with offline_ipfs(folder / SPONSOR) as ipfs:
+        program = open_program(ipfs, trained.spec)
+        training, _ = open_samples(ipfs, program).split(trained.spec)
+        steps = lockstep_swarm.train(build_model_within_memory(program), training, len(HOMES))
+        next(steps)  # loads the kernels
+        costs = list(itertools.islice(steps, TIMED_STEPS))
+    return home_time.together(trained.spec, trained.samples_per_s, costs, seed)[-1]
+
+
 def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> None:
     """Compare six homes with one of them."""
     options = [f"--model={arguments.model}", f"--data={arguments.data}", f"--seed={arguments.seed}"]
@@ -311,6 +329,7 @@ def run_homes(folder: Path, arguments: argparse.Namespace, report: Report) -> No
     relayed = relayed_since(folder, started)
     report.add("hydra", relayed=relayed / trained.sent, relayed_download=relayed_since(folder, 0.0) - relayed)
     report.add("hydra", training=trained.seconds, samples=trained.samples)
+    report.add("simulated", training=simulate_homes(folder, trained, arguments.seed))
 
     with offline_ipfs(folder / SPONSOR) as ipfs:
         note("planning the same job for one trainer")

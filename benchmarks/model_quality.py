@@ -209,7 +209,7 @@ class Trial:
         yield Figure("one", "time", alone[-1])
         yield Figure("one", "time to target", alone_to_target)
         for contender, run in ((Contender.CROWD, self._crowd), (Contender.CLOSED, self._closed)):
-            times = home_time.together(run.plan, run.costs, self.seed)
+            times = home_time.together(run.plan.spec, run.plan.samples_per_s, run.costs, self.seed)
             yield Figure(contender, "time", times[-1])
             yield Figure(contender, "throughput", alone[-1] / times[-1])
             if to_target := seconds_to_reach(run.curve, times, target):  # 0 if the untrained model is that good

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 
 from benchmarks.support.lockstep_swarm import StepCost
 from benchmarks.support.virtual_committee import Simulation
+from hydra_node.compute.spec import TrainingSpec
 from hydra_node.devnet.chains import CHAIN_ID
 from hydra_node.protocol.jobs import estimate, pace, pricing
 from hydra_node.roles.sponsor.jobs.links import Links
-from hydra_node.roles.sponsor.jobs.plan import JobPlan
 from hydra_node.roles.sponsor.jobs.price import DEVNET_REWARD
 from hydra_validator.audit.timing import AuditTiming
 
@@ -24,13 +24,13 @@ def alone(steps: int, costs: Sequence[StepCost]) -> list[float]:
     return [step * seconds for step in range(steps + 1)]
 
 
-def together(plan: JobPlan, costs: Sequence[StepCost], seed: int) -> list[float]:
+def together(spec: TrainingSpec, samples_per_s: float, costs: Sequence[StepCost], seed: int) -> list[float]:
     """Return the seconds until a swarm of homes has committed 0, 1, ... steps.
 
     A step waits for its slowest trainer, and then for the exchange, of which one relay carries a part. Trainers also
     wait for the certificates of one validator, which has a whole core and audits under a devnet's default terms.
+    Those follow from `samples_per_s`, the speed that the planner has measured.
     """
-    spec = plan.spec
     trainers = len(costs[0].contributions)
     computing = statistics.fmean(max(cost.contributions) for cost in costs) / CPU_LIMIT
     applying = spec.parameters / estimate.PARAMETERS_PER_SECOND / CPU_LIMIT
@@ -41,7 +41,7 @@ def together(plan: JobPlan, costs: Sequence[StepCost], seed: int) -> list[float]
     replaying = statistics.fmean(sum(cost.contributions) for cost in costs)
     speeds = [replaying / (computing + applying + exchange) / trainers] * trainers
 
-    terms = pricing.price(spec, plan.samples_per_s, MARKET, int(DEVNET_REWARD) * HYDRA).terms
+    terms = pricing.price(spec, samples_per_s, MARKET, int(DEVNET_REWARD) * HYDRA).terms
     timing = AuditTiming(spec, terms, pace.clock_of(CHAIN_ID), 86_400, 3600, spec.global_batch / replaying)
     simulation = Simulation(timing, speeds, MARKET.validators, seed).run()
     return [0.0, *simulation.committed_at.values()]
