@@ -246,7 +246,9 @@ class EventIndex:
         self, kind: type[ContractEvent], values: Mapping[str, Hashable], after: _Position, end: _Position
     ) -> list[ContractEvent]:
         offsets = self._matches(kind, values)
-        start = bisect_right(self._events, after, key=ContractEvent.position)
+        if not offsets:
+            return []
+        start = 0 if after == _START else bisect_right(self._events, after, key=ContractEvent.position)
         chosen = offsets[bisect_left(offsets, start) : bisect_left(offsets, self._offset_at(end))]
         return [self._events[offset] for offset in chosen]
 
