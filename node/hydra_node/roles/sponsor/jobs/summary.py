@@ -46,7 +46,7 @@ def show_unpriced(plan: JobPlan, report: Listener, remedy: str) -> Plan:
         return needs_of(fully_seated(spec))
 
     needs = needs_of(plan.spec)
-    lines = _describe_training(plan, "all rows become public")
+    lines = _describe_training(plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, needs, seated_needs_of(plan.spec), _describe_alternative(plan, seated_needs_of))
     lines["cost"] = f"unknown, like any time spent waiting for audits; {remedy}"
     return _show(
@@ -59,7 +59,7 @@ def show_priced(client: ChainClient, request: JobRequest, plan: JobPlan, price: 
     alternative = _describe_alternative(
         plan, lambda spec: quote(client, request, plan._replace(spec=spec)).seated_needs
     )
-    lines = _describe_training(plan, "all rows become public")
+    lines = _describe_training(plan, _describe_publicity(plan))
     lines |= _describe_swarm(plan, price.needs, price.seated_needs, alternative)
     lines |= _describe_terms(plan.spec, price, client.currency)
     if request.early_stopping:
@@ -124,6 +124,10 @@ def _describe_balance(plan: JobPlan) -> str:
     if spec.steps * spec.global_batch < full_pass:
         text += f"; to reach every sample, the job would need --epochs {math.ceil(full_pass / plan.train)}"
     return text
+
+
+def _describe_publicity(plan: JobPlan) -> str:
+    return "every member of this network can read all rows" if plan.is_hosted else "all rows become public"
 
 
 def _describe_training(plan: JobPlan, publicity: str) -> dict[str, str]:
