@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from examples.demo import runnable
 from examples.demo.cluster import SPONSOR, Cluster, Node, with_defaults
 from examples.demo.facts import Sources
 from examples.demo.screen import Screen
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.errors import HydraError, InvalidOptionError
+from hydra_node.models.exported.script import script_command
 from hydra_node.system.supervisor import Event, ProcessFailedError
 
 TRAINERS = (Node("ann"), Node("bob"))
@@ -83,7 +83,7 @@ async def run(folder: Path, chain: str, options: Sequence[str], screen: Screen) 
         sources = Sources(cluster.client, cluster.ipfs, cluster.addresses)
         paid = {node.name: sources.paid(cluster.addresses[node.name]) for node in (*TRAINERS, VALIDATOR)}
     screen.stage("Paid: " + ", ".join(f"{name} {HYDRA_TOKEN.format(wei)}" for name, wei in paid.items()))
-    command = runnable.add_script(Path(exported["file"]))
+    command = script_command(Path(exported["file"]))
     return {"model": exported["file"], "metrics": exported["metrics"], "command": command, "paid_wei": paid}
 
 

@@ -8,12 +8,13 @@ import time
 from pathlib import Path
 from typing import Any
 
-from examples.demo import digits, report, runnable
+from examples.demo import digits, report
 from examples.demo.cluster import NODE, SPONSOR, Cluster, Node
 from examples.demo.participants import CRASH_STEP, CRASHING, HOLD_STEP, PARTNER, STEPS, Part, names, playing
 from examples.demo.screen import Screen
 from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.contracts.deploy import Parameters
+from hydra_node.models.exported.script import script_command
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.campaigns.invitations import invitations
 from hydra_node.system import filesystem
@@ -163,7 +164,7 @@ def leave_model(folder: Path) -> str:
     (folder / "model").rename(model)
     sample = model / "0-to-9.npy"
     digits.write_sample(folder / "test.npz", sample)
-    return runnable.add_script(model, sample)
+    return script_command(model, sample)
 
 
 def describe_incident(name: str, event: Event) -> str:

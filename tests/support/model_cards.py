@@ -29,6 +29,12 @@ def predictions(folder: Path, rows: Any) -> list[Any]:
     return card_predict(folder)(rows).iloc[:, 0].tolist()
 
 
+def run_script(folder: Path, *arguments: str) -> str:
+    """Run an export's predict.py from the folder above, and return what it prints."""
+    command = [sys.executable, folder / "predict.py", *arguments]
+    return subprocess.check_output(command, cwd=folder.parent, text=True).strip()
+
+
 def run_card_code(folder: Path, then: str, inputs: Any = None, *, without: Sequence[str] = ()) -> Any:
     """Run a card's first Python block in a new process that cannot import Hydra, and return the `result` of `then`.
 

@@ -237,7 +237,8 @@ class Session:
         if not url:
             raise NoNetworkError(
                 "no network is configured",
-                remedy="to join a network: hydra-node join LINK; to start a local one: hydra-node devnet up",
+                remedy="to join a network: hydra-node join LINK; to start one for a group: hydra-node host start; "
+                "for tests: hydra-node devnet up",
             )
         return url
 

@@ -144,6 +144,8 @@ def test_a_first_model_takes_three_commands() -> None:
 def test_own_data_becomes_a_model_without_a_wallet(reader: Terminal, texts: Texts) -> None:
     assert "logistic regression" in reader.run(TRAIN_LOCALLY)
     assert accuracy_without_hydra(reader.checkout / "my-model", texts) >= 0.8
+    [try_model] = re.findall(r"`([^`]*my-model/predict.py[^`]*)`", README.read_text(encoding="utf-8"))
+    assert reader.run([try_model]).split()[-1] == "delivery"
     assert list(reader.home.glob("keystore/*")) == []
 
 

@@ -608,8 +608,10 @@ def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]
         yield f"mixes numbers and words ({profile.first['word']})"
     if column.kind == "category" and column.role == "label" and labels.find_separator(set(column.names)):
         yield "each value is one class, not a list (see --label-kind)"
-    if len({name.casefold() for name in column.names}) < len(column.names):
-        yield "WARNING: names that differ only in case are separate categories"
+    spellings = Counter(name.casefold() for name in column.names)
+    variants = [name for name in column.names if spellings[name.casefold()] > 1]
+    if variants:
+        yield f"WARNING: names that differ only in case are separate categories: {abbreviate(variants)}"
     placeholders = sorted(values.MISSING.intersection(column.names))
     if placeholders and column.role == "label":
         yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"

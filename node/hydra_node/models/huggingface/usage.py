@@ -110,8 +110,13 @@ model = PeftModel.from_pretrained(base, "{folder}")
 
 def describe_usage(recipe: TransformersRecipe) -> str:
     """Return the section's text in Markdown. Its first block of code defines `predict`."""
-    code = f"```python\n{_loading_code(recipe)}{_predicting_code(recipe)}```\n"
+    code = f"```python\n{usage_code(recipe)}```\n"
     return "\n".join(filter(None, (_introduction(recipe), code, _describe_rounding(recipe), _adapter_usage(recipe))))
+
+
+def usage_code(recipe: TransformersRecipe) -> str:
+    """Return Python code that defines `predict`, to be run in the exported folder."""
+    return _loading_code(recipe) + _predicting_code(recipe)
 
 
 def _introduction(recipe: TransformersRecipe) -> str:

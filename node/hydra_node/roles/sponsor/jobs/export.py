@@ -17,6 +17,7 @@ from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
+from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements
@@ -54,7 +55,7 @@ def write_file(ipfs: IpfsClient, trained: TrainedModel, file: Path) -> None:
 
 
 def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_results: str = "") -> None:
-    """Write the model and a model card into a new folder, without running the model. Blocking.
+    """Write the model, its card and its script into a new folder, without running the model. Blocking.
 
     Args:
         ipfs: Provides the job's files.
@@ -70,7 +71,9 @@ def write_folder(ipfs: IpfsClient, trained: TrainedModel, folder: Path, test_res
     card = _card(program, trained, test_results)
     folder.mkdir()
     save_model(program, read_trained(ipfs, trained, program), folder, is_own=trained.is_own)
-    if isinstance(read_recipe(program), NetworkRecipe):
+    recipe = read_recipe(program)
+    write_script(folder, recipe)
+    if isinstance(recipe, NetworkRecipe):
         from hydra_node.models.exported.onnx_model import write_onnx  # the base installation lacks onnx
 
         write_onnx(folder)
@@ -93,7 +96,10 @@ def describe_export(trained: TrainedModel, path: Path, *further: str) -> ModelEx
     steps = f"step {trained.step:,} of {trained.spec.steps * trained.spec.inner_steps:,}"
     caveat = "" if trained.is_final else " (not final)"
     headline = f"{path}: the model of {origin} at {steps}{caveat}, {checkpoint}"
-    text = "\n".join([headline, *describe_results(trained.curve, checkpoint), *further])
+    lines = [headline, *describe_results(trained.curve, checkpoint), *further]
+    if (path / SCRIPT_FILE).exists():
+        lines.append(f"to try the model, run: {script_command(path)}")
+    text = "\n".join(lines)
     return ModelExported(
         text, checkpoint, str(path), trained.metrics, trained.step, trained.is_final, job=trained.job_id
     )

@@ -11,7 +11,7 @@ from PIL import ExifTags, Image
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.models import memory_plan
 from hydra_node.models.recipe import Task
-from tests.support.model_cards import run_card_code
+from tests.support.model_cards import run_card_code, run_script
 from tests.support.training.pretrained import save_model
 
 pytestmark = pytest.mark.slow
@@ -102,3 +102,9 @@ def test_the_cards_code_reproduces_the_cards_score(tmp_path, monkeypatch, task, 
     stated, percent = re.search(r"(?:accuracy|absolute error|loss per token) ([\d.]+)(%?)", results).groups()
     last_digit = 10 ** -len(stated.partition(".")[2])
     assert 0 < score * (100 if percent else 1) == pytest.approx(float(stated), abs=0.51 * last_digit)
+
+    row = rows[-1]
+    if task is Task.TEXT_CLASSIFICATION:
+        assert run_script(tmp_path / "out", row["premise"], row["hypothesis"]) in WORDS
+    elif task is Task.IMAGE_CLASSIFICATION:
+        assert run_script(tmp_path / "out", row["image"]) in ("bottom", "top")

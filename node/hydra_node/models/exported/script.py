@@ -1,0 +1,86 @@
+"""The script `predict.py` of an export, which runs the code of the model's card from a shell.
+
+A stranger may have written the recipe. As on the card, it only selects among fixed pieces of code.
+"""
+
+import os
+import sys
+from pathlib import Path
+from typing import NamedTuple
+
+from hydra_node.datasets.columns import with_role
+from hydra_node.models.exported import usage as network_usage
+from hydra_node.models.huggingface import usage as transformers_usage
+from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe
+from hydra_node.system import terminal
+
+SCRIPT_FILE = "predict.py"
+
+_SCRIPT = '''\
+"""Run this model: python predict.py {placeholder}
+
+All but the first and last lines is the code of README.md.
+"""
+import os, sys
+
+if sys.argv[1:] in ([], ["--help"]):
+    sys.exit(__doc__.splitlines()[0])
+caller = os.getcwd()
+os.chdir(os.path.dirname(os.path.abspath(__file__)))
+
+{code}
+os.chdir(caller)
+{call}
+'''
+
+
+class _Interface(NamedTuple):
+    """What a script's user passes, and the code that gives it to `predict`."""
+
+    placeholder: str
+    call: str
+
+
+_EACH_FILE = "for path in sys.argv[1:]:\n    print(predict(path))"
+_AS_CSV = 'print(predict({}).to_csv(index=False, lineterminator="\\n"), end="")'
+_TABLE = _Interface("ROWS.csv", "for path in sys.argv[1:]:\n    " + _AS_CSV.format("path"))
+_BY_INPUT_KINDS: dict[tuple[str, ...], _Interface] = {
+    ("array",): _Interface("ARRAYS.npy", "for path in sys.argv[1:]:\n    print(*predict(np.load(path)).iloc[:, 0])"),
+    ("image",): _Interface("PHOTO", _AS_CSV.format("sys.argv[1:]")),
+}
+_TEXT = _Interface("TEXT", 'print(predict(" ".join(sys.argv[1:])))')
+_TEXT_PAIR = _Interface("TEXT TEXT", "[first, second] = sys.argv[1:]\nprint(predict(first, second))")
+_BY_TASK = {
+    Task.IMAGE_CLASSIFICATION: _Interface("PHOTO", _EACH_FILE),
+    Task.TRANSCRIPTION: _Interface("RECORDING", _EACH_FILE),
+    Task.TOKEN_CLASSIFICATION: _Interface("TEXT", 'print(*predict(" ".join(sys.argv[1:]).split()))'),
+}
+
+
+def write_script(folder: Path, recipe: Recipe) -> None:
+    """Add the script to an export. A sponsor's own module gets none, since only its author has the code."""
+    if not isinstance(recipe, NetworkRecipe | TransformersRecipe):
+        return
+    kinds = tuple(column.kind for column in with_role(recipe.columns, "input"))
+    if isinstance(recipe, NetworkRecipe):
+        code = network_usage.usage_code(recipe)
+        interface = _BY_INPUT_KINDS.get(kinds, _TABLE)
+    else:
+        code = transformers_usage.usage_code(recipe)
+        reads_pairs = kinds.count("text") > 1 and not recipe.task.generates
+        interface = _BY_TASK.get(recipe.task, _TEXT_PAIR if reads_pairs else _TEXT)
+    text = _SCRIPT.format(placeholder=interface.placeholder, code=code, call=interface.call)
+    (folder / SCRIPT_FILE).write_text(text, encoding="utf-8", newline="\n")
+
+
+def script_command(folder: Path, sample: Path | None = None) -> str:
+    """Return the command that runs an export's script, on the file `sample` or else on a placeholder such as TEXT."""
+    script = folder / SCRIPT_FILE
+    synopsis = script.read_text(encoding="utf-8").splitlines()[0]
+    arguments = [_shorten(sample)] if sample else synopsis.partition(SCRIPT_FILE)[2].split()
+    python = Path(sys.executable)  # noqa: TID251  a script does not import from the current directory
+    return terminal.shell_command([_shorten(python), _shorten(script), *arguments])
+
+
+def _shorten(path: Path) -> str:
+    return os.path.relpath(path) if path.is_relative_to(Path.cwd()) else str(path)
