@@ -30,8 +30,9 @@ DISTRIBUTION = loadfile
 PARALLEL = -n $(WORKERS) --dist $(DISTRIBUTION) --no-loadscope-reorder --junitxml=build/junit/$@.xml
 DURATIONS := --durations=0 --durations-min=20
 TESTS := tests/toolchain tests/attacks tests/faults tests/browser tests/integration tests/sweeps tests/unit benchmarks/tests
-# These fit models to whole campaigns, so they run with the integration tests.
-SCORER_TESTS := tests/unit/validator/scoring
+# These score whole campaigns, simulate whole jobs or plan whole models, so they run with the integration tests.
+WHOLE_RUNS := $(addprefix tests/unit/,validator/scoring validator/audit validator/test_simulated_jobs.py \
+	allreduce/test_simulator.py allreduce/recovery models/test_memory_plan.py protocol/campaigns/test_kinds.py)
 SOURCES := node validator tests benchmarks harness examples scripts
 LINT := style layers types javascript
 # The longest part of the gate starts first.
@@ -137,10 +138,10 @@ _javascript:
 	$(WITH_NODE) node_modules/.bin/tsc --project scripts
 
 _unit:
-	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/unit --ignore $(SCORER_TESTS)
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" tests/unit $(WHOLE_RUNS:%=--ignore %)
 
 _integration:
-	$(PYTEST) $(PARALLEL) -m "not slow and not stress" $(SCORER_TESTS) tests/integration benchmarks/tests
+	$(PYTEST) $(PARALLEL) -m "not slow and not stress" $(WHOLE_RUNS) tests/integration benchmarks/tests
 
 # brownie's home is regenerated for each run, to pick a free port.
 _contracts:
