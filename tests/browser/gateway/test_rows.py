@@ -248,6 +248,30 @@ def test_a_table_row_is_exact_and_is_withdrawn_from_another_phone(
     assert len(history.find(Revoked, job_id=campaign.number)) == 1
 
 
+def test_typed_cells_are_read_as_they_were_meant(host: Hosted, browser: Browser, tmp_path: Path) -> None:
+    lines = [f"2024-03-{n * 7 % 28 + 1:02},{n * 17 % 41}.5,{['Lima', 'Pune'][n // 20]},c{n % 2}" for n in range(40)]
+    _, link = invite(host, write(tmp_path / "birds.csv", "seen,length,city,label", *lines))
+    page = open_page(new_phone(browser), link)
+
+    def add(length: str) -> None:
+        page.get_by_label("seen", exact=True).fill("2024-04-01")
+        page.get_by_label("length").clear()
+        page.get_by_label("length").press_sequentially(length)
+        page.get_by_label("city").fill("lima")
+        page.get_by_role("radio", name="c0").check()
+        tap(page, "Add")
+
+    for length, refusal in [("4,725", "either 4725 or 4.725"), ("4x7", "not valid"), ("9" * 17, "too many digits")]:
+        add(length)
+        shows(page, "#add-status", refusal)
+    for count, (length, meant) in enumerate([("47,3", "47.3"), ("-\u0669\u066b\u0662", "-9.2")], start=1):
+        add(length)
+        shows(page, "#count", f"{count} added")
+        row = page.locator("#items li", has_text=meant)
+        expect(row.locator(".cell div")).to_have_text(["2024-04-01", meant, "Lima"])
+    check_layout(page, "rows-typed")
+
+
 def write_translation(file: Path) -> Path:
     """Complete the Arabic of the first screen, by spelling all other texts in Arabic letters."""
     letters = str.maketrans(string.ascii_letters, 2 * "ابتثجحخدذرزسشصضطظعغفقكلمنو")

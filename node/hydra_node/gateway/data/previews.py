@@ -37,7 +37,7 @@ def _preview(column: Column, value: Any, max_side: int) -> Preview:
 def _format(column: Column, value: Any) -> str:
     match column.kind:
         case "number" if column.date:
-            return str(np.datetime64(int(value), "s"))
+            return str(np.datetime64(int(value), "s")).removesuffix("T00:00:00")
         case "number":
             return repr(value).removesuffix(".0")
         case "messages":

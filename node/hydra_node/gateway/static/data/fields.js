@@ -15,6 +15,9 @@ import { audioField } from "./recorder.js";
 
 const MAX_CHOICES_LISTED = 8;
 const INVISIBLE = /[\p{Bidi_Control}\u200b\ufeff]/gu; // pasted along with a name, they would make it another category
+const NUMBER = /^[-+]?(\d+(\.\d*)?|\.\d+)(e[-+]?\d+)?$/i;
+const DECIMAL_COMMA = /[,\u066b]/; // the second is Arabic
+const LIKE_THOUSANDS = /^[-+]?[1-9]\d{0,2},\d{3}$/;
 
 /** The fields of some columns. */
 export class Fields {
@@ -80,15 +83,63 @@ function inputField(name, control, parse, ...more) {
 
 const textArea = () => h("textarea", { rows: 2, dir: "auto" });
 
+/** Return a digit of any script as 0 to 9. Unicode keeps the ten digits of a script in order. */
+function digitValue(digit) {
+  let before = 0;
+  while (/\p{Nd}/u.test(String.fromCodePoint(digit.codePointAt(0) - before - 1))) before += 1;
+  return String(before % 10);
+}
+
+/** Read a number with a decimal point or comma. Throws if it is none, is ambiguous or would be rounded. */
+function parseNumber(typed, column) {
+  const digits = typed.replace(INVISIBLE, "").replace(/\p{Nd}/gu, digitValue);
+  if (LIKE_THOUSANDS.test(digits)) {
+    const readings = { whole: digits.replace(",", ""), decimal: digits.replace(",", ".") };
+    throw new Error(t("For “{column}”, write either {whole} or {decimal}.", { column, ...readings }));
+  }
+  const text = digits.replace(DECIMAL_COMMA, ".");
+  const value = Number(text);
+  if (!NUMBER.test(text) || !Number.isFinite(value)) throw new Error(t("“{column}” is not valid.", { column }));
+  const isRounded = /^[-+]?\d+$/.test(text) && BigInt(text) !== BigInt(value);
+  if (isRounded) throw new Error(t("“{column}” has too many digits.", { column }));
+  return value;
+}
+
 function numberField({ name, date }, saved) {
-  const input = h("input", date ? { type: "datetime-local" } : { type: "number", step: "any" });
-  const unit = date ? 1000 : 1;
-  if (saved !== null) input.valueAsNumber = unit * saved;
-  return inputField(name, input, (text) => {
-    const isRounded = /^-?\d+$/.test(text) && BigInt(text) !== BigInt(input.valueAsNumber);
-    if (isRounded) throw new Error(t("“{column}” has too many digits.", { column: titleOf(name) }));
-    return input.valueAsNumber / unit;
-  });
+  if (date) return dateField(name, saved);
+  // The type "number" drops the keys that it does not expect, so 47,3 would become 473.
+  const input = h("input", { type: "text", dir: "ltr", autocomplete: "off", value: String(saved ?? "") });
+  return inputField(name, input, (text) => parseNumber(text, titleOf(name)));
+}
+
+/** @returns {Field} Seconds since 1970. Most tables have no time of day, so that may be left out. */
+function dateField(name, saved) {
+  const moment = saved === null ? "" : new Date(1000 * saved).toISOString();
+  const part = (title, type, value) => {
+    const input = h("input", { type, value });
+    return inputField(title, input, () => input.valueAsNumber / 1000);
+  };
+  const day = part(name, "date", moment.slice(0, 10));
+  const time = part(t("Time, if any"), "time", moment.slice(11, 16));
+  return {
+    element: h("div", { class: "row" }, day.element, time.element),
+    read() {
+      if (day.read() !== null) return day.read() + (time.read() ?? 0);
+      if (time.read() !== null) throw new Error(t("“{column}” is not valid.", { column: titleOf(name) }));
+      return null;
+    },
+    clear() {
+      day.clear();
+      time.clear();
+    },
+  };
+}
+
+/** Return a category as `names` spell it if only the case differs, since it would otherwise be a new one. */
+function parseCategory(typed, names) {
+  const text = typed.replace(INVISIBLE, "").trim().normalize("NFC");
+  const matches = names.filter((each) => each.toLowerCase() === text.toLowerCase());
+  return (matches.length === 1 ? matches[0] : text) || null;
 }
 
 function categoryField(column, saved) {
@@ -97,8 +148,7 @@ function categoryField(column, saved) {
     const list = `names-${encodeURIComponent(name)}`;
     const input = h("input", { type: "text", dir: "auto", autocapitalize: "off", list, value: saved ?? "" });
     const suggestions = names.map((value) => h("option", { value }));
-    const parse = (text) => text.replace(INVISIBLE, "").trim().normalize("NFC") || null;
-    return inputField(name, input, parse, h("datalist", { id: list }, suggestions));
+    return inputField(name, input, (text) => parseCategory(text, names), h("datalist", { id: list }, suggestions));
   }
   // Nothing is chosen at first, because people tend to accept a default.
   if (names.length <= MAX_CHOICES_LISTED) return choiceField(column, "radio");

@@ -77,7 +77,7 @@ export function previewCell({ name, kind, date }, value) {
   if (kind === "image") return { name, image: value.thumbnail };
   if (kind === "messages") return { name, text: value.map((each) => each.content).join("\n") };
   if (Array.isArray(value)) return { name, text: value.join(kind === "words" ? " " : ", ") };
-  return { name, text: date ? new Date(1000 * value).toISOString().slice(0, 16) : String(value) };
+  return { name, text: date ? new Date(1000 * value).toISOString().slice(0, 16).replace("T00:00", "") : String(value) };
 }
 
 /** @returns {Preview[]} The cells of an example or a prompt, whose clips the gateway sends in base64. */
