@@ -57,7 +57,7 @@ def score(
     scoring: ScoringOptions,
     show_items: Annotated[bool, typer.Option("--items", help="List every rejected item with its reason.")] = False,
     invited: Annotated[bool, typer.Option("--invited", help="Score as if the sponsor had invited you.")] = False,
-    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=("scale", "skip_unlabeled", "personal_data"))],
+    columns: Annotated[ReadOptions, FlagsOf(ReadOptions, without=("scale", "personal_data"))],
     client: Client,
     output: Output,
 ) -> None:

@@ -59,7 +59,7 @@ class OwnerDemand:
         if self._since_low_memory < LOW_MEMORY_PAUSE_SECONDS:
             return "the computer is short of memory"
         if self._is_busy:
-            return f"other programs are using over {busy_limit:.0%} of the processor"
+            return f"other programs are using over {busy_limit:.0%} of the processor (the setting busy_limit)"
         return ""
 
 

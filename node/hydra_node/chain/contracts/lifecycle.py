@@ -173,6 +173,7 @@ def _latest(history: EventStore, kind: type[E], job_id: int) -> E:
     return event
 
 
+WAITING_FOR_TRAINERS = "waiting for trainers"
 TRAINING = "training"
 UNDER_APPEAL = "under appeal"
 
@@ -226,7 +227,7 @@ def _work_phase(job: Job) -> Phase:
     if job.kind == Kind.CAMPAIGN:
         return Phase("accepting data", job.work_end)
     if not job.has_work:
-        return Phase("waiting for trainers")
+        return Phase(WAITING_FOR_TRAINERS)
     if job.canceled_at:
         return Phase("canceled; waiting for the last steps", job.work_end)
     return Phase(TRAINING)

@@ -6,7 +6,6 @@ from typing import Annotated
 import segno
 import typer
 
-from hydra_node.cli.console.flags import FlagsOf
 from hydra_node.cli.console.options import NumberArgument
 from hydra_node.cli.console.output import Output
 from hydra_node.client.client import Client
@@ -16,7 +15,7 @@ from hydra_node.roles.sponsor.campaigns.request import CampaignRequest
 
 
 def create(
-    request: Annotated[CampaignRequest, FlagsOf(CampaignRequest, without=["skip_unlabeled"])],
+    request: CampaignRequest,
     *,
     wait: Annotated[bool, typer.Option(help="Wait for scoring and build the dataset.")] = True,
     client: Client,

@@ -136,8 +136,7 @@ async def final_checkpoint(client: ChainClient, ipfs: IpfsClient, job_id: int) -
         )
     raise NoModelError(
         f"job {job_id} has no certified model yet",
-        expected="a final closing round",
-        remedy=f"wait for the validators; see: hydra-node job show {job_id}",
+        remedy=f"wait for its end; see: hydra-node job show {job_id}",
     )
 
 

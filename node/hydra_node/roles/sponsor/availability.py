@@ -91,7 +91,7 @@ def explain(shortage: Shortage, demand: Demand, supply: Supply, currency: Curren
     elif is_own_devnet and not demand.named and demand.stake > workers.STAKE:
         remedy = f"the devnet's trainers stake {currency.format(workers.STAKE)}, so lower --min-stake or --reward"
     else:
-        remedy = f'others may yet stake and join, with: hydra-node stake-and-train --stake "{stake}"'
+        remedy = f'others may yet stake and join, with: hydra-node volunteer start --stake "{stake}"'
     return f"{problem}; {remedy}"
 
 

@@ -1,6 +1,6 @@
 """A sponsor's progress lines."""
 
-from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, Phase
+from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, WAITING_FOR_TRAINERS, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
 from hydra_node.roles.sponsor.jobs.progress import JobProgress
 
@@ -22,3 +22,7 @@ def test_pending_pay_has_one_line_and_then_one_time_unless_it_is_appealed() -> N
     assert lines == {"10 of 10 steps done; validators are confirming the pay"}
     assert progress.describe(phases[-1], 1100).endswith(f"released at {format_timestamp(1100)}")
     assert progress.describe(Phase(UNDER_APPEAL), 1100) == UNDER_APPEAL
+
+
+def test_a_sponsor_without_trainers_learns_where_to_look() -> None:
+    assert "volunteer status" in JobProgress(steps=10).describe(Phase(WAITING_FOR_TRAINERS), None)

@@ -256,6 +256,7 @@ def _confirm(session: Session, policy: CampaignPolicy, offer: Offer, terms: Camp
         f"it is open for {format_wait(offer.duration)}; the pay and your dataset follow within "
         f"about {format_wait(seconds_until_pay(client, offer))}"
     )
+    session.note("reference: anybody in this network can read all of it, and phones show some of it as examples")
     session.note(f"license: {policy.license}; contributors can withdraw their items from later jobs, even once paid")
     warn_if_unserved(session, offer, NO_TRAINERS)
     session.confirm(

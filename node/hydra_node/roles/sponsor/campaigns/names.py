@@ -89,8 +89,11 @@ def look_up(session: Session, source: Source) -> str | Frame:
         return _name_of(source)
     client = session.signer
     require_job(client, number, Kind.CAMPAIGN)
-    if not client.escrow.job(number).ended_at:
+    job = client.escrow.job(number)
+    if not job.ended_at:
         session.note(f"waiting for the end of campaign {number}: {current_phase(client, number)}")
+        if job.sponsor == client.address and not job.canceled_at:
+            session.note("to close it to further submissions, run: " + client.command(f"job cancel {number}"))
     return str(session.run(lambda report: resume(session, report, number)))
 
 

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, Phase
+from hydra_node.chain.contracts.lifecycle import TRAINING, UNDER_APPEAL, WAITING_FOR_TRAINERS, Phase
 from hydra_node.chain.rpc.clock import format_timestamp
 
 TOLERANCE = 0.25
@@ -43,6 +43,8 @@ class JobProgress:
 
     def describe(self, phase: Phase, pay_at: int | None, loss: float | None = None) -> str:
         """Return one line. `pay_at` is the chain time at which the closing result becomes final, once there is one."""
+        if phase.label == WAITING_FOR_TRAINERS:
+            return f"{phase}; if one does not join, `hydra-node volunteer status` on its computer says why"
         if not self._done or phase.label == UNDER_APPEAL:
             return str(phase)
         count = f"{self._done * self.inner_steps:,} of {self.steps * self.inner_steps:,} steps done"
