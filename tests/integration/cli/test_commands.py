@@ -255,7 +255,7 @@ OVERSPENDING = {
     "stake": ["stake", "999999 HYDRA"],
     "transfer": ["transfer", "999999 HYDRA", "--to", "me"],
     "campaign": ["campaign", "create", "--reference", "FILE", "--reward", "995000 HYDRA"],
-    "job": ["job", "create", "--model=cnn", "--data", DATASET, "--reward", "995000 HYDRA"],
+    "job": ["job", "create", "--model=cnn", "--data", "FILE", "--reward", "995000 HYDRA"],
     "train": ["stake-and-train", "--stake", "999999 HYDRA"],
 }
 
@@ -407,10 +407,9 @@ def test_export_does_not_overwrite_a_file(home: Path, hydra: Command, tmp_path: 
 
 
 def test_campaign_show_list_wait_and_early_refund(home: Path, hydra: Command, tmp_path: Path) -> None:
-    windows = [part for name in ("commit", "reveal") for part in (f"--{name}-seconds", "1")]
     created = hydra(
         *("campaign", "create", "--reference", reference(tmp_path), "--reward", "50 HYDRA", "--title", "my digits"),
-        *(*windows, "--scale", "16", "--no-wait", "--yes", "--json"),
+        *("--commit-seconds", "1", "--scale", "16", "--no-wait", "--yes", "--json"),
     )
     assert created.returncode == 0, created.stderr
     events = [json.loads(line) for line in created.stdout.splitlines()]
