@@ -86,7 +86,7 @@ def test_a_campaign_passes_its_languages_on(homes: list[Path], tmp_path: Path, m
     texts.write_text("\n".join(["text,label", *rows]))
     request = CampaignRequest(reference=texts, reward=100, languages=["sw"], encoder="none", language_model="none")
     first = ada.create_campaign(request)
-    monkeypatch.setattr(names, "resolve", lambda *_: str(texts))  # as if it had ended without buying any Swahili
+    monkeypatch.setattr(names, "look_up", lambda *_: str(texts))  # as if it had ended without buying any Swahili
     for given, accepted in (([], ("en", "sw")), (["de"], ("en", "de"))):
         following = ada.create_campaign(replace(request, reference=f"campaign:{first.number}", languages=given))
         assert following.status().policy.languages == accepted
