@@ -1,6 +1,7 @@
 """The services every participant runs: a peer, a block store, and a local Kubo RPC server that exposes both."""
 
 import contextlib
+import logging
 import os
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -31,6 +32,8 @@ API_FILE = "api"
 ADDRESS_FILE = "address"
 KEY_FILE = "peer.key"
 MAX_SAVED_PEERS = 16  # from which a guest bootstraps
+
+_log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +108,9 @@ class Host:
             entries += _known_peers(directory)
         if ipfs_api is None:
             ipfs_api = os.environ.get("HYDRA_IPFS_API")
+        if ipfs_api and options and options.membership:
+            _log.warning("not using ipfs_api: Kubo would offer this hosted network's data to everybody")
+            ipfs_api = ""
         state = directory / ("guest" if guest else "peer")
         host, port = parse_listen(listen or default_listen_address(bootstrap_hosts(entries, state)))
         if identity is None:

@@ -12,8 +12,11 @@ from hydra_node.datasets import importing, sharded
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.ipfs.errors import ContentNotFoundError
 from hydra_node.ipfs.ipld.cid import Cid
+from hydra_node.p2p.admission import Membership
 from hydra_node.p2p.errors import RemoteError
 from hydra_node.p2p.host import Host
+from hydra_node.p2p.identity import Identity
+from hydra_node.p2p.node.peer import PeerOptions
 from tests.support.ipfs.kubo import Kubo, needs_kubo
 from tests.support.validator.validators import eventually
 
@@ -84,6 +87,15 @@ async def test_only_public_content_is_published_and_user_pins_stay(kubo: Kubo, t
         await eventually(lambda: str(public) not in kubo.pinned(), "the pin's removal", 60)
     assert str(private) not in kubo.run("refs", "local")
     assert str(users) in kubo.run("pin", "ls", "-q", "--type=recursive")
+
+
+async def test_a_hosted_networks_data_never_reaches_kubo(kubo: Kubo, tmp_path: Path) -> None:
+    identity = Identity.generate()
+    options = PeerOptions(membership=Membership(identity.peer_id, Identity.generate()))
+    async with Host.start(tmp_path, identity=identity, options=options, ipfs_api=kubo.api) as host:
+        cid = await asyncio.to_thread(host.ipfs.add, b"only for the class")
+        await asyncio.to_thread(host.ipfs.publish, cid)
+    assert str(cid) not in kubo.run("refs", "local")
 
 
 async def test_outage_is_reported_and_retried(kubo: Kubo, tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
