@@ -31,8 +31,8 @@ def documented_commands(page: str, heading: str) -> list[list[str]]:
 
 
 @contextlib.contextmanager
-def run_confirmed(home: Path, arguments: list[str]) -> Iterator[Iterator[str]]:
-    """Run a command, confirm its prompt and yield its output lines. Interrupt it on exit."""
+def run_confirmed(home: Path, arguments: list[str], *, ends: bool = False) -> Iterator[Iterator[str]]:
+    """Run a command, confirm its prompt and yield its output lines. Unless it `ends`, interrupt it on exit."""
     environment = {**os.environ, "HYDRA_HOME": str(home), "HYDRA_PASSWORD": PASSWORD, "COLUMNS": "400"}
     with subprocess.Popen(
         [sys.executable, "-m", "hydra_node", *arguments],
@@ -48,8 +48,12 @@ def run_confirmed(home: Path, arguments: list[str]) -> Iterator[Iterator[str]]:
         run.stdin.close()
         try:
             yield run.stdout
-            run.send_signal(signal.SIGINT)
-            assert run.wait(30) == 130
+            if ends:
+                rest = run.stdout.read()
+                assert run.wait() == 0, rest
+            else:
+                run.send_signal(signal.SIGINT)
+                assert run.wait(30) == 130
         finally:
             run.kill()
 
@@ -105,9 +109,9 @@ def test_first_submission(campaign: str, newcomer: tuple[Path, int]) -> None:
     environment = {**os.environ, "HYDRA_HOME": str(home)}
     checking = [sys.executable, "-m", "hydra_validator", "score", "--campaign", campaign, "my-digits.npz", "--items"]
     assert "pay share: 1.0" in subprocess.check_output(checking, cwd=home, env=environment, text=True)
-    with run_confirmed(home, [campaign if word == "1" else word for word in submitting]) as lines:
-        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA, fee", "reveal scheduled for")
-    assert "committed" in run_in(home, *looking).stdout
+    with run_confirmed(home, [campaign if word == "1" else word for word in submitting], ends=True) as lines:
+        assert_prints(lines, f"Submit 50 items under CC0-1.0 to '{TITLE}', bond 2 HYDRA, fee", "you may go offline")
+    assert "revealed" in run_in(home, *looking).stdout
     assert count + 3 <= MAX_SUBMIT_COMMANDS
 
 
