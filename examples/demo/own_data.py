@@ -11,7 +11,7 @@ from examples.demo.facts import Sources
 from examples.demo.screen import Screen
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.errors import HydraError, InvalidOptionError
-from hydra_node.models.predict_script import script_command
+from hydra_node.models.exported.script import script_command
 from hydra_node.system.supervisor import Event, ProcessFailedError
 
 TRAINERS = (Node("ann"), Node("bob"))

@@ -14,7 +14,7 @@ from examples.demo.participants import CRASH_STEP, CRASHING, HOLD_STEP, PARTNER,
 from examples.demo.screen import Screen
 from examples.demo.time_warp import TimeWarp
 from hydra_node.chain.contracts.deploy import Parameters
-from hydra_node.models.predict_script import script_command
+from hydra_node.models.exported.script import script_command
 from hydra_node.p2p.tasks import in_background
 from hydra_node.protocol.campaigns.invitations import invitations
 from hydra_node.system import filesystem

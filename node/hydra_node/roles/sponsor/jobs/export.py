@@ -17,7 +17,7 @@ from hydra_node.events import Busy, Listener, ModelExported
 from hydra_node.ipfs.disk import atomic_create, atomic_write, require_absent
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.exported import data_terms
-from hydra_node.models.predict_script import SCRIPT_FILE, script_command, write_script
+from hydra_node.models.exported.script import SCRIPT_FILE, script_command, write_script
 from hydra_node.models.recipe import WEIGHTS_FILE, NetworkRecipe
 from hydra_node.models.saving import read_recipe, save_model
 from hydra_node.protocol import settlements

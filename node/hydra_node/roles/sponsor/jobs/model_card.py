@@ -7,8 +7,8 @@ from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
+from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
-from hydra_node.models.huggingface.usage import describe_usage
 from hydra_node.models.recipe import (
     WEIGHTS_FILE,
     FloatType,

@@ -10,7 +10,7 @@ import transformers
 from hydra_node import Client, Config, JobRequest, TrainingOptions
 from hydra_node.datasets import audio
 from hydra_node.errors import HydraError
-from hydra_node.models.huggingface.usage import describe_usage
+from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.roles.sponsor.jobs import training_data
 from hydra_node.roles.sponsor.jobs.evaluate.predictions import predict
 from hydra_node.roles.sponsor.jobs.evaluate.word_error import WordErrors

@@ -16,7 +16,7 @@ from hydra_node.datasets import sharded
 from hydra_node.datasets.columns import Column
 from hydra_node.models import memory_plan, saving
 from hydra_node.models.compiler import draft_model
-from hydra_node.models.huggingface.usage import describe_usage
+from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.options import TrainingOptions
 from hydra_node.roles.sponsor.jobs import export, trained_model
 from tests.support.training.pretrained import save_model

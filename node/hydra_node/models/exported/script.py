@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from hydra_node.datasets.columns import with_role
+from hydra_node.models.exported import transformers_usage
 from hydra_node.models.exported import usage as network_usage
-from hydra_node.models.huggingface import usage as transformers_usage
 from hydra_node.models.recipe import NetworkRecipe, Recipe, Task, TransformersRecipe
 from hydra_node.system import terminal
 
