@@ -4,6 +4,7 @@ A random output layer takes most of a short job to learn, and meanwhile its grad
 (Kumar et al. 2022, arXiv 2202.10054). The same pass over the data gives the baseline that the plan shows.
 """
 
+import contextlib
 import math
 import time
 from collections.abc import Iterator, Mapping
@@ -127,12 +128,15 @@ def _run_frozen(model: Any, drafted: Draft, samples: SampleSource, rows: Indices
     positions: list[int] = []
     outputs = []
     reported = time.monotonic()
-    for places, batch in _batches(drafted, samples, rows):
-        positions.extend(places)
-        outputs.append(_forward(model, drafted, batch))
-        if time.monotonic() > reported + PROGRESS_SECONDS:
-            note(f"ran the model on {len(positions):,} of {len(rows):,} samples")
-            reported = time.monotonic()
+    # Untrained LoRA adapters add exactly zero, but would take an eighth of the time.
+    without_adapters = getattr(drafted.module, "disable_adapter", contextlib.nullcontext)
+    with without_adapters():
+        for places, batch in _batches(drafted, samples, rows):
+            positions.extend(places)
+            outputs.append(_forward(model, drafted, batch))
+            if time.monotonic() > reported + PROGRESS_SECONDS:
+                note(f"ran the model on {len(positions):,} of {len(rows):,} samples")
+                reported = time.monotonic()
     order = np.argsort(positions)
     return FrozenOutputs(*(np.concatenate(parts)[order] for parts in zip(*outputs, strict=True)))
 
