@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Self
 
 from examples.demo import brownie, facts
-from examples.demo.supervision import Listener, Supervisor
+from examples.demo.supervision import Listener, Supervisor, all_cores_for_torch
 from hydra_node.allreduce.core.record import StepRecord
 from hydra_node.chain.amounts import HYDRA_TOKEN
 from hydra_node.chain.contracts.client import ChainClient
@@ -197,7 +197,8 @@ class Cluster(Supervisor):
     async def open_job(self, *arguments: str, stake: str = STAKE) -> None:
         """Run `job create` with `arguments`, start the validators and trainers, and wait until the job is open."""
         await self.start_validators(stake)
-        await self.spawn(Node(SPONSOR), NODE, "job", "create", *arguments, "--yes")
+        # Everybody else waits while the sponsor plans, which takes minutes for a large classifier.
+        await self.spawn(Node(SPONSOR, env=all_cores_for_torch()), NODE, "job", "create", *arguments, "--yes")
         await self.start_trainers(stake)
         await self.event(SPONSOR, "job_created")
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TypeVar
 
+import joblib
 import psutil
 
 from hydra_node.system import supervisor
@@ -212,6 +213,13 @@ _RESOURCE_LIMITS = {
     "MALLOC_ARENA_MAX": "2",
     "MALLOC_MMAP_THRESHOLD_": str(1 << 20),
 }
+
+
+def all_cores_for_torch() -> dict[str, str]:
+    """Return the environment that lifts a participant's limit of one thread, up to the user's own limit."""
+    threads = os.environ.get("OMP_NUM_THREADS") or str(joblib.cpu_count(only_physical_cores=True))
+    # A thread that spins while it waits would take a core from the other participants.
+    return {"OMP_NUM_THREADS": threads, "MKL_NUM_THREADS": threads, "OMP_WAIT_POLICY": "PASSIVE"}
 
 
 def _proportional_memory() -> int:
