@@ -91,6 +91,11 @@ def test_a_member_that_hears_of_a_new_epoch_from_a_learner_catches_up() -> None:
     assert not run(Schedule.draw(68303222, max_peers=5, has_roster=False)).waits
 
 
+def test_a_plan_that_arrives_after_its_leader_has_crashed_wastes_no_gradient() -> None:
+    """The only member that works on the plan sends no promise. The simulator checks that it computes once."""
+    run(Schedule.draw(600778, max_peers=5, has_roster=True))
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("victim", [0, 1, 3])
 def test_recovery_is_fast_after_a_crash_at_any_message(victim: int) -> None:

@@ -127,7 +127,7 @@ class Slot:
             case msg.Computed() if self.context.stopwatch is not None:
                 self.context.stopwatch.note(sender, message.digest, now)
             case _ if self._is_stale(message.attempt) or sender in self.faulty_proposers:
-                return
+                self._on_stale(sender, message)
             case msg.Plan():
                 self._on_plan(sender, msg.expand_ids(message, self.view), now)
             case msg.Accept():
@@ -149,6 +149,19 @@ class Slot:
 
     def _lacks_plan(self, attempt: int) -> bool:
         return self.reduction is None or self.reduction.plan.attempt < attempt
+
+    def _on_stale(self, sender: str, message: msg.Fenced) -> None:
+        """Drop a stale message, but keep a plan's sample assignment if none is known.
+
+        A leader's last plan can arrive after the news of its crash. Members that got it in time are computing it, and
+        send no promise while they believe that the leader is alive, so its successor may have no other way to learn it.
+        """
+        is_from_trusted_leader = sender == self.view.leader and sender not in self.faulty_proposers
+        if not isinstance(message, msg.Plan) or not is_from_trusted_leader or message.step != self.log.step:
+            return
+        ranges = msg.expand_ids(message, self.view).ranges
+        if self.context.ranges_of(message.step) is None and self.context.can_apply(self.log, ranges):
+            self.context.assignment = (message.step, ranges)
 
     def _on_plan(self, sender: str, plan: msg.Plan, now: float) -> None:
         is_from_leader = sender == self.view.leader == self.view.proposer(plan.attempt)
