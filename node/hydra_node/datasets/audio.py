@@ -14,6 +14,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from hydra_node.datasets.errors import InvalidDataError
+from hydra_node.system import extras
 
 if TYPE_CHECKING:
     from av import AudioFrame
@@ -49,11 +50,13 @@ _RESTRICTIONS = {
 }
 
 
+@extras.explained()
 def decode(data: bytes) -> Clip:
     """Decode an audio file to a clip, averaging its channels and resampling it. Tags are left behind.
 
     Raises:
         InvalidDataError: The file is corrupt or empty, has an unsupported format, or is longer than `MAX_SECONDS`.
+        HydraError: The extra `audio` is not installed.
     """
     import av
 
@@ -68,11 +71,13 @@ def decode(data: bytes) -> Clip:
         raise InvalidDataError(f"unreadable audio ({error})") from error
 
 
+@extras.explained()
 def from_waveform(waveform: NDArray[np.floating], rate: int) -> Clip:
     """Convert one channel of values between -1 and 1, sampled `rate` times per second, to a clip.
 
     Raises:
         InvalidDataError: The waveform is empty, not finite, or longer than `MAX_SECONDS`, or the rate is unsupported.
+        HydraError: The extra `audio` is not installed.
     """
     import av
 

@@ -16,6 +16,7 @@ from hydra_node.errors import HydraError
 class Extra(StrEnum):
     """An extra in pyproject.toml. Where several provide a missing library, the first is suggested."""
 
+    AUDIO = auto()
     SPONSOR = auto()
     VALIDATOR = auto()
     GPU = auto()
@@ -23,8 +24,10 @@ class Extra(StrEnum):
 
 _MODELS = ("torch", "transformers", "tokenizers", "huggingface_hub")
 MODULES = {
+    Extra.AUDIO: ("av",),
     Extra.SPONSOR: (
         *_MODELS,
+        "av",
         "datasets",
         "jiwer",
         "onnx",
@@ -34,7 +37,7 @@ MODULES = {
         "sklearn",
         "threadpoolctl",
     ),
-    Extra.VALIDATOR: (*_MODELS, "sklearn"),
+    Extra.VALIDATOR: (*_MODELS, "av", "sklearn"),
     Extra.GPU: ("pyopencl",),
 }
 """The top-level modules that each extra adds."""

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import shutil
+import sys
 
 import numpy as np
 import pytest
@@ -12,6 +13,7 @@ from hydra_node.datasets.errors import InvalidDataError
 from hydra_node.datasets.readers import ReadOptions
 from hydra_node.datasets.readers.frames import to_frame
 from hydra_node.datasets.readers.table import open_table
+from hydra_node.errors import HydraError
 from tests.support.ipfs.datasets import Memory, create, picture, write_files
 from tests.support.recordings import recording, tone
 
@@ -40,6 +42,13 @@ def common_voice(folder, **tables):
 def assert_is_the_folder(rows):
     assert [(row["text"], row["speaker"]) for row in rows] == [("007", "ann"), ("ત્રણ", "bo")]
     assert [row["audio"].tolist() for row in rows] == [LOW.tolist(), HIGH.tolist()]
+
+
+def test_a_missing_decoder_is_not_mistaken_for_bad_files(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "av", None)
+    with pytest.raises(HydraError, match=r'pip install "\.\[audio\]"') as caught:
+        create(write_files(tmp_path, FOLDER))
+    assert not isinstance(caught.value, InvalidDataError)
 
 
 def test_an_audio_folder_survives_an_archive_a_dataset_and_its_export(tmp_path):
