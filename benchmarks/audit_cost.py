@@ -30,7 +30,7 @@ from benchmarks.support import result
 from benchmarks.support.result import Row
 from benchmarks.support.virtual_committee import CHEAT, Cheating, Simulation
 from examples.demo.cluster import SPONSOR, Cluster, Node
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec, parse
 from hydra_node.protocol.jobs import deterrence, estimate, pace, pricing
 from hydra_node.roles.sponsor.jobs.plan import DEFAULT_AUDIT_RATE

@@ -24,7 +24,7 @@ import numpy as np
 from sklearn.datasets import load_digits
 
 from benchmarks.support import result
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.allreduce.core.policy import TRUSTED_PEERS
 from hydra_node.allreduce.core.record import Ranges
 from hydra_node.allreduce.core.workload import Contribution

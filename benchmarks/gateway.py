@@ -30,7 +30,7 @@ from typing import Any, cast
 import numpy as np
 
 from benchmarks.support import result
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from harness.virtual_phones import Device, Phone, VirtualGateway, invite, visitor
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.layout import MicroBatch

@@ -25,7 +25,7 @@ from pathlib import Path
 import numpy as np
 
 from benchmarks.support import result
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine import frozen, profiler

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import numpy as np
 from torch import nn
 
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.data.feeds import Feed
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.engine.manifest import Bucket

@@ -6,8 +6,6 @@ from pathlib import Path
 VARIABLE = "HYDRA_TEST_DATA"
 """Names the directory that holds the paths below."""
 DEFAULT_DIRECTORY = Path(__file__).resolve().parent.parent / "build" / "data"
-UNKNOWN_DIGEST = "0" * 64
-"""The `first_gradient` of a spec that no trainer will check."""
 
 ANOMALIES = "adbench"
 """A folder of anomaly-detection sets, as NumPy archives with `X` and `y`."""

@@ -1,6 +1,6 @@
 """Plans and programs in a given block store, without a session."""
 
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.spec import TrainingSpec
 from hydra_node.ipfs.kubo.client import IpfsClient
 from hydra_node.models.compiler import compile_draft

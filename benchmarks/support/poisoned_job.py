@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from benchmarks.support.poisoning_tasks import Integers, Scores, Task
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.allreduce.tensor import bounds, vectors
 from hydra_node.allreduce.tensor.codec import CODECS, quantize, rounding_key
 from hydra_node.allreduce.tensor.vectors import Vector

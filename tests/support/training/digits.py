@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 from sklearn.datasets import load_digits
 
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.compute.data.samples import Samples
 from hydra_node.compute.spec import TrainingSpec
 

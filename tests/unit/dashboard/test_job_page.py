@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from harness.data import UNKNOWN_DIGEST
+from harness.specs import UNKNOWN_DIGEST
 from hydra_node.chain.bindings.base import ContractEvent
 from hydra_node.chain.bindings.events import (
     Accused,
