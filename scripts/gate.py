@@ -16,9 +16,10 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from queue import Empty, SimpleQueue
 from xml.etree import ElementTree
 
 import psutil
@@ -123,7 +124,15 @@ def kill_marked(mark: str) -> None:
 
 
 def run_all(parts: Sequence[Part]) -> Tally:
-    """Run every part, even after a failure, and print a line for each. No process outlives this call."""
+    """Run every part, even after a failure, and print a line for each. No process outlives this call.
+
+    Raises:
+        KeyboardInterrupt: This process has received SIGINT or SIGTERM.
+    """
+    # A signal is queued as None. If it raised at once, it could lose a part that is starting, or abort the cleanup.
+    finished: SimpleQueue[Future[tuple[Tally, float]] | None] = SimpleQueue()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, lambda *_: finished.put(None))
     # Tests start daemons, which leave the process group and the tree of descendants, but keep their environment.
     mark = f"GATE_{secrets.token_hex(8)}"
     environment = {**os.environ, mark: "1"}
@@ -131,16 +140,21 @@ def run_all(parts: Sequence[Part]) -> Tally:
     total = Tally()
     pool = ThreadPoolExecutor(PARTS_AT_ONCE)
     pending = {pool.submit(part.run, environment): part for part in parts}
+    for future in pending:
+        future.add_done_callback(finished.put)
     try:
         while pending:
-            finished, _ = wait(pending, PROGRESS_SECONDS, FIRST_COMPLETED)
-            if not finished:
+            try:
+                done = finished.get(timeout=PROGRESS_SECONDS)
+            except Empty:
                 running = ", ".join(part.progress() for future, part in pending.items() if future.running())
                 print(f"  after {time.monotonic() - started:.0f} s: {running}", flush=True)
-            for future in finished:
-                tally, seconds = future.result()
-                print(result_line(pending.pop(future), tally, seconds), flush=True)
-                total.add(tally)
+                continue
+            if done is None:
+                raise KeyboardInterrupt
+            tally, seconds = done.result()
+            print(result_line(pending.pop(done), tally, seconds), flush=True)
+            total.add(tally)
     finally:
         pool.shutdown(wait=False, cancel_futures=True)
         # A thread whose part was interrupted may be just about to start the next one.
@@ -172,8 +186,6 @@ def main() -> int:
     parts = parser.parse_args().parts
     for part in parts:
         part.clear()
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, signal.default_int_handler)
     print(f"Checking {', '.join(part.name for part in parts)}. The full output is in {LOGS}.", flush=True)
     try:
         total = run_all(parts)

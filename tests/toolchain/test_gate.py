@@ -60,9 +60,11 @@ def test_every_kind_of_failure_is_counted_and_explained() -> None:
 @pytest.mark.skipif(sys.platform != "linux", reason="setsid is a command of Linux")
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("how", ["Ctrl-C", "kill"])
-def test_an_interruption_ends_even_the_daemons(how: str) -> None:
+@pytest.mark.parametrize("parts", [3, 20_000])
+def test_an_interruption_ends_even_the_daemons(how: str, parts: int) -> None:
     os.mkfifo("pipe")
-    running = subprocess.Popen([*GATE, "daemon", "daemon", "daemon"], start_new_session=True)
+    # With many parts, the signal arrives while they are still being queued.
+    running = subprocess.Popen([*GATE, *["daemon"] * parts], start_new_session=True)
     with Path("pipe").open("rb") as pipe:
         assert pipe.readline() == b"started\n"
         if how == "Ctrl-C":
