@@ -21,7 +21,7 @@ from hydra_node.allreduce.member import Member
 from hydra_node.allreduce.options import CollectiveOptions
 from tests.simulators.allreduce.schedule import Crash, Schedule
 from tests.simulators.allreduce.simulator import InvariantViolationError, Machine, Simulator
-from tests.support.allreduce.simultaneous_crashes import SimultaneousCrashes
+from tests.support.allreduce.simultaneous_crashes import CrashWaves, SimultaneousCrashes
 
 PAID = CollectiveOptions(grace=1.0, failure_timeout=2.0)
 
@@ -213,13 +213,14 @@ def test_a_leader_cannot_run_ahead_of_a_paused_majority() -> None:
     assert max(sim.records) == Paused.STEP - 1
 
 
-REPLAY = """
-from tests.support.allreduce.simultaneous_crashes import CrashWaves, Options, Schedule
-for seed in (0, 2):
-    sim = CrashWaves(Schedule(seed, 6, 60, limit=400.0), Options(min_members=6))
-    sim.uses_checkpoints = True
-    print(sim.run())
-"""
+def print_replays() -> None:
+    for seed in (0, 2):
+        sim = CrashWaves(Schedule(seed, 6, 60, limit=400.0, has_roster=False), CollectiveOptions(min_members=6))
+        sim.uses_checkpoints = True
+        print(sim.run())
+
+
+REPLAY = f"from {__name__} import print_replays; print_replays()"
 
 
 @pytest.mark.slow
