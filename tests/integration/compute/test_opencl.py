@@ -83,6 +83,7 @@ def test_an_architecture_trains_to_the_digest_of_the_cpu(name, caplog):
     assert on_device == on_cpu
 
 
+@pytest.mark.timeout(3600)  # Oclgrind interprets every instruction, and some seeds draw large graphs
 def test_oclgrind_finds_no_race_and_no_stray_access(tmp_path):
     if not shutil.which("oclgrind"):
         pytest.skip("Oclgrind is not installed")
