@@ -1,4 +1,4 @@
-// Runs Ganache 7.9.2, which is archived, with workarounds for two of its bugs. With a block time, it never mines some
+// Runs Ganache 7.9.2, which is archived, with workarounds for its bugs. With a block time, it never mines some
 // of an account's pipelined transactions. So it mines each on arrival, and a heartbeat makes chain time pass.
 //
 //     DEVNET_MNEMONIC=WORDS node ganache.cjs PACKAGE_DIRECTORY PORT BLOCK_SECONDS OPTIONS_AS_JSON
@@ -16,22 +16,19 @@ settings.wallet.mnemonic = process.env.DEVNET_MNEMONIC;
 const server = require(directory).server(settings);
 const provider = server.provider;
 
-// A gas estimate runs its call many times on the live state. If a block is mined meanwhile and makes the call fail, it
-// raises the gas forever, never answers, and slows every other request. So estimates wait for earlier requests that mine,
-// and the reverse. Either can take several seconds on a busy machine.
-const estimates = new Set();
-const mining = new Set();
+// Requests that mine or estimate gas take turns, because they hang when they overlap:
+// - An estimate runs its call many times on the live state. If a block is mined meanwhile and makes the call fail, it
+//   raises the gas forever, never answers, and slows every other request.
+// - A transaction that arrives during `evm_mine` is neither mined nor answered until another request mines.
+/** @type {Promise<unknown>} */
+let lastTurn = Promise.resolve();
 const request = provider._requestRaw.bind(provider);
 provider._requestRaw = (call) => {
   const mines = MINING_METHODS.includes(call.method);
   if (!mines && call.method !== "eth_estimateGas") return request(call);
-  const [own, others] = mines ? [mining, estimates] : [estimates, mining];
-  const started = Promise.all([...others]).then(() => request(call));
-  const done = started
-    .then((response) => Promise.race([response.value, givenUp(mines)]))
-    .catch(() => {}) // the caller receives the error
-    .finally(() => own.delete(done));
-  own.add(done);
+  const started = lastTurn.then(() => request(call));
+  const done = started.then((response) => Promise.race([response.value, givenUp(mines)]));
+  lastTurn = done.catch(() => {}); // the caller receives the error
   return started;
 };
 

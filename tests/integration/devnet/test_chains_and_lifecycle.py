@@ -247,6 +247,19 @@ def test_ganache_mines_nothing_during_a_slow_gas_estimate(tmp_path: Path) -> Non
     assert all("result" in answer for answer in answers), answers
 
 
+def test_ganache_mines_a_transaction_that_arrives_with_an_empty_block(tmp_path: Path) -> None:
+    with started("ganache", tmp_path) as chain:
+        rpc = Rpc(chain.rpc_url)
+        sender, receiver = rpc.request("eth_accounts")[:2]
+        send = {"method": "eth_sendTransaction", "params": [{"from": sender, "to": receiver, "gas": hex(21_000)}]}
+        # With one of these numbers of blocks, the transaction enters the pool just while the last is being mined.
+        for blocks in (1, 2, 3, 4):
+            mine = {"method": "evm_mine", "params": [{"blocks": blocks}]}
+            batch = [{"jsonrpc": "2.0", "id": number, **each} for number, each in enumerate((send, mine))]
+            requests.post(chain.rpc_url, json=batch, timeout=20).raise_for_status()
+        assert int(rpc.request("eth_getTransactionCount", sender, "latest"), 16) == 4
+
+
 def test_ganache_estimates_gas_while_a_transaction_waits_behind_a_nonce_gap(tmp_path: Path) -> None:
     with started("ganache", tmp_path) as chain:
         rpc = Rpc(chain.rpc_url)
