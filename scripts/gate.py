@@ -131,7 +131,8 @@ def run_all(parts: Sequence[Part]) -> Tally:
     """
     # A signal is queued as None. If it raised at once, it could lose a part that is starting, or abort the cleanup.
     finished: SimpleQueue[Future[tuple[Tally, float]] | None] = SimpleQueue()
-    for number in (signal.SIGINT, signal.SIGTERM):
+    earlier_handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    for number in earlier_handlers:
         signal.signal(number, lambda *_: finished.put(None))
     # Tests start daemons, which leave the process group and the tree of descendants, but keep their environment.
     mark = f"GATE_{secrets.token_hex(8)}"
@@ -161,6 +162,8 @@ def run_all(parts: Sequence[Part]) -> Tally:
         while not all(future.done() for future in pending):
             kill_marked(mark)
         kill_marked(mark)
+    for number, handler in earlier_handlers.items():
+        signal.signal(number, handler)
     return total
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from scripts.gate import run_all
 from tests.support.paths import ROOT
 
 GATE = [sys.executable, str(ROOT / "scripts" / "gate.py")]
@@ -55,6 +56,12 @@ def test_every_kind_of_failure_is_counted_and_explained() -> None:
     assert (status, output.splitlines()[-1]) == (1, "2 passed, 4 failed, 1 skipped")
     for explanation in ("line too long", "== 41", "'missing_fixture' not found", "FAILED crash"):
         assert explanation in output
+
+
+def test_signals_work_again_after_the_last_part() -> None:
+    handler = signal.getsignal(signal.SIGTERM)
+    run_all([])
+    assert signal.getsignal(signal.SIGTERM) is handler
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="setsid is a command of Linux")
