@@ -6,7 +6,12 @@
 
 const { setTimeout: sleep } = require("node:timers/promises");
 
-const MINING_METHODS = ["eth_sendRawTransaction", "eth_sendTransaction", "evm_mine"];
+const KINDS = new Map([
+  ["eth_sendRawTransaction", "transaction"],
+  ["eth_sendTransaction", "transaction"],
+  ["evm_mine", "block"],
+  ["eth_estimateGas", "estimate"],
+]);
 const NONCE_GAP_MILLISECONDS = 2000;
 const MAX_WAIT_MILLISECONDS = 60_000;
 
@@ -16,31 +21,40 @@ settings.wallet.mnemonic = process.env.DEVNET_MNEMONIC;
 const server = require(directory).server(settings);
 const provider = server.provider;
 
-// Requests that mine or estimate gas take turns, because they hang when they overlap:
+// A request waits for earlier ones of the other kinds, because Ganache hangs when they overlap:
 // - An estimate runs its call many times on the live state. If a block is mined meanwhile and makes the call fail, it
 //   raises the gas forever, never answers, and slows every other request.
 // - A transaction that arrives during `evm_mine` is neither mined nor answered until another request mines.
-/** @type {Promise<unknown>} */
-let lastTurn = Promise.resolve();
+const inFlight = new Set();
 const request = provider._requestRaw.bind(provider);
 provider._requestRaw = (call) => {
-  const mines = MINING_METHODS.includes(call.method);
-  if (!mines && call.method !== "eth_estimateGas") return request(call);
-  const started = lastTurn.then(() => request(call));
-  const done = started.then((response) => Promise.race([response.value, givenUp(mines)]));
-  lastTurn = done.catch(() => {}); // the caller receives the error
+  const kind = KINDS.get(call.method);
+  if (!kind) return request(call);
+  // A transaction that waits here looks lost, so its sender resends it. Ganache could execute both copies.
+  const signed = call.method === "eth_sendRawTransaction" && call.params?.[0];
+  const original = signed && [...inFlight].find((each) => each.signed === signed);
+  if (original) return original.started;
+
+  const others = [...inFlight].filter((each) => each.kind !== kind);
+  const started = Promise.all(others.map((each) => each.done)).then(() => request(call));
+  const done = started
+    .then((response) => Promise.race([response.value, givenUp(kind === "transaction")]))
+    .catch(() => {}); // the caller receives the error
+  const entry = { kind, signed, started, done };
+  inFlight.add(entry);
+  done.then(() => inFlight.delete(entry));
   return started;
 };
 
 /**
  * Resolves when other requests should stop waiting for one that has not been answered.
- * @param {boolean} mines
+ * @param {boolean} isTransaction
  */
-async function givenUp(mines) {
+async function givenUp(isTransaction) {
   await sleep(NONCE_GAP_MILLISECONDS);
   // A transaction behind a nonce gap is queued, and not answered before the gap is filled. That may need an estimate.
   const { queued } = await provider.request({ method: "txpool_content", params: [] });
-  if (mines && Object.keys(queued).length > 0) return;
+  if (isTransaction && Object.keys(queued).length > 0) return;
   await sleep(MAX_WAIT_MILLISECONDS);
 }
 

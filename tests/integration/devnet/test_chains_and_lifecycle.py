@@ -12,6 +12,7 @@ from typing import Any, ClassVar
 import psutil
 import pytest
 import requests
+from eth_account import Account
 
 from hydra_node.chain.contracts.client import ChainClient
 from hydra_node.chain.contracts.deploy import Funds, Parameters, creation_address, deploy, fund
@@ -260,12 +261,24 @@ def test_ganache_mines_a_transaction_that_arrives_with_an_empty_block(tmp_path: 
         assert int(rpc.request("eth_getTransactionCount", sender, "latest"), 16) == 4
 
 
-def test_ganache_estimates_gas_while_a_transaction_waits_behind_a_nonce_gap(tmp_path: Path) -> None:
+def test_ganache_estimates_gas_while_transactions_wait_behind_a_nonce_gap(tmp_path: Path) -> None:
     with started("ganache", tmp_path) as chain:
         rpc = Rpc(chain.rpc_url)
         sender, receiver = rpc.request("eth_accounts")[:2]
         transfer = {"from": sender, "to": receiver}
-        early = {"jsonrpc": "2.0", "id": 1, "method": "eth_sendTransaction", "params": [transfer | {"nonce": "0x5"}]}
+        send = {"jsonrpc": "2.0", "method": "eth_sendTransaction"}
+        early = [send | {"id": nonce, "params": [transfer | {"nonce": hex(nonce)}]} for nonce in range(5, 45)]
         with pytest.raises(requests.Timeout):
             requests.post(chain.rpc_url, json=early, timeout=1)
         assert int(rpc.request("eth_estimateGas", transfer, "latest"), 16) == 21_000
+
+
+def test_ganache_executes_a_resent_transaction_once(tmp_path: Path) -> None:
+    with started("ganache", tmp_path) as chain:
+        receiver = Wallet.create().address
+        transfer = {"to": receiver, "value": 1000, "nonce": 0, "gas": 21_000, "gasPrice": 10**10}
+        signed = Account.sign_transaction(transfer | {"chainId": chain.chain_id}, chain.deployer_key())
+        send = {"jsonrpc": "2.0", "method": "eth_sendRawTransaction", "params": [signed.raw_transaction.to_0x_hex()]}
+        answers = requests.post(chain.rpc_url, json=[send | {"id": 1}, send | {"id": 2}], timeout=20).json()
+        assert [answer["result"] for answer in answers] == [signed.hash.to_0x_hex()] * 2
+        assert Rpc(chain.rpc_url).w3.eth.get_balance(receiver) == 1000
