@@ -1,6 +1,7 @@
 """A trained `mlp` or `cnn` runs without Hydra, and can be trained further."""
 
 import re
+from subprocess import CalledProcessError
 
 import numpy as np
 import pandas as pd
@@ -9,7 +10,7 @@ from PIL import Image
 
 import hydra_node
 from hydra_node import Client, Config, HydraError, JobRequest, ReadOptions, TrainingOptions, events
-from tests.support.model_cards import card_predict, predictions, run_card_code
+from tests.support.model_cards import card_predict, predictions, run_card_code, run_script
 
 pytestmark = pytest.mark.slow
 UNTRAINED = TrainingOptions(steps=1, lr=1e-9)
@@ -86,6 +87,15 @@ def test_the_card_takes_what_a_pandas_user_has(model):
     for row in (rows.iloc[0], rows.iloc[0].to_dict()):
         assert predict(row)["p(low)"].item() == pytest.approx(expected["p(low)"][50], abs=1e-6)
     assert not hasattr(hydra_node, "classify") and not hasattr(hydra_node, "load_exported")
+
+
+@pytest.mark.parametrize(("encoding", "problem"), [("cp1252", "CSV UTF-8"), ("utf-8", "needs the column")])
+def test_the_script_says_what_is_wrong_with_a_file(model, tmp_path, capfd, encoding, problem):
+    (tmp_path / "wrong.csv").write_text("Größe\n1\n", encoding=encoding)
+    with pytest.raises(CalledProcessError):
+        run_script(model, "test.csv", str(tmp_path / "wrong.csv"))
+    errors = capfd.readouterr().err
+    assert re.search(f"wrong.csv.*{problem}", errors) and "Traceback" not in errors
 
 
 def test_a_regression_reproduces_its_error_and_continues_in_its_unit(tmp_path):

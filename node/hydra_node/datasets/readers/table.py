@@ -288,7 +288,7 @@ class Table:
                     row[column.name] = converters[name](self._cell(record, name, column))
             except values.MissingLabelError as error:
                 if not self.options.skip_unlabeled:
-                    remedy = "label it, or import with --skip-unlabeled; rename a class that is called NaN or NULL"
+                    remedy = "label it, or pass --skip-unlabeled; rename a class that is called NaN or NULL"
                     raise _invalid(where, name, error, remedy) from error
                 skipped += 1
             except (ValueError, TypeError) as error:
@@ -612,6 +612,7 @@ def _doubts_about_names(column: Column, profile: ColumnProfile) -> Iterator[str]
     variants = [name for name in column.names if spellings[name.casefold()] > 1]
     if variants:
         yield f"WARNING: names that differ only in case are separate categories: {abbreviate(variants)}"
+        yield "to merge them, spell them alike in the data"
     placeholders = sorted(values.MISSING.intersection(column.names))
     if placeholders and column.role == "label":
         yield f"WARNING: read as classes, not as missing labels: {abbreviate(placeholders)}"

@@ -41,11 +41,20 @@ class _Interface(NamedTuple):
     call: str
 
 
-_EACH_FILE = "for path in sys.argv[1:]:\n    print(predict(path))"
+# Results are matched to files by their order, so a file that fails is not skipped.
+_FOR_EACH_FILE = """\
+for path in sys.argv[1:]:
+    try:
+        {}
+    except UnicodeDecodeError:
+        sys.exit(f"error: {{path}} is not UTF-8 text; save a spreadsheet as 'CSV UTF-8'")
+    except (OSError, LookupError, ValueError) as error:
+        sys.exit(f"error: {{path}}: {{error}}")"""
+_EACH_FILE = _FOR_EACH_FILE.format("print(predict(path))")
 _AS_CSV = 'print(predict({}).to_csv(index=False, lineterminator="\\n"), end="")'
-_TABLE = _Interface("ROWS.csv", "for path in sys.argv[1:]:\n    " + _AS_CSV.format("path"))
+_TABLE = _Interface("ROWS.csv", _FOR_EACH_FILE.format(_AS_CSV.format("path")))
 _BY_INPUT_KINDS: dict[tuple[str, ...], _Interface] = {
-    ("array",): _Interface("ARRAYS.npy", "for path in sys.argv[1:]:\n    print(*predict(np.load(path)).iloc[:, 0])"),
+    ("array",): _Interface("ARRAYS.npy", _FOR_EACH_FILE.format("print(*predict(np.load(path)).iloc[:, 0])")),
     ("image",): _Interface("PHOTO", _AS_CSV.format("sys.argv[1:]")),
 }
 _TEXT = _Interface("TEXT", 'print(predict(" ".join(sys.argv[1:])))')

@@ -23,6 +23,7 @@ processor = AutoImageProcessor.from_pretrained(".", backend="pil")
 model = {auto_class}.from_pretrained({arguments})
 """
 _LOAD_SPEECH_MODEL = """\
+import warnings
 import av
 import numpy as np
 from transformers import AutomaticSpeechRecognitionPipeline, {auto_class}, AutoProcessor
@@ -32,11 +33,17 @@ model = {auto_class}.from_pretrained({arguments})
 transcribe = AutomaticSpeechRecognitionPipeline(model, processor.feature_extractor, processor.tokenizer)
 """
 _TRANSCRIBE = """
-def predict(path):  # audio beyond processor.feature_extractor.chunk_length seconds is read in pieces, less accurately
+def predict(path):
     resampler = av.AudioResampler("flt", rate=16000)
     with av.open(path) as file:
-        parts = [part for frame in (*file.decode(audio=0), None) for part in resampler.resample(frame)]
+        frames = file.decode(audio=0) if file.streams.audio else []
+        parts = [part for frame in (*frames, None) for part in resampler.resample(frame)]
+    if not parts:
+        raise ValueError("the file holds no sound")
     channels = np.concatenate([part.to_ndarray().reshape(part.samples, -1) for part in parts])
+    window = processor.feature_extractor.chunk_length
+    if len(channels) > 16000 * window:
+        warnings.warn(f"{path} is longer than the model's {window} s, so words may be lost; split it at pauses")
     return transcribe(channels.mean(axis=1))["text"].strip()
 """
 _SCORE_TEXT = """

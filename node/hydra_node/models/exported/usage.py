@@ -88,7 +88,9 @@ def predict(rows):
     inputs = {{}}
     for column in COLUMNS:
         name = column["name"]
-        cells = rows[name if name in rows else names.get(name.strip().casefold(), name)]
+        if name.strip().casefold() not in names:
+            raise KeyError(f"the model needs the column {{name!r}}")
+        cells = rows[name if name in rows else names[name.strip().casefold()]]
         try:
             inputs[column["input"]] = readers[column["kind"]](cells, column)
         except ValueError as error:

@@ -7,6 +7,7 @@ from hydra_node.compute.spec import describe_model, job_title
 from hydra_node.datasets import columns
 from hydra_node.datasets.exporting import describe_consent, escape_markdown
 from hydra_node.datasets.lineage import NO_LICENSE, DataTerms, Lineage
+from hydra_node.models.exported.script import SCRIPT_FILE
 from hydra_node.models.exported.transformers_usage import describe_usage
 from hydra_node.models.exported.usage import usage_code
 from hydra_node.models.recipe import (
@@ -70,15 +71,13 @@ def _license_header(model_license: str, terms: Sequence[DataTerms]) -> dict[str,
 
 
 def _usage(recipe: Recipe) -> str:
+    from_a_shell = f"To try the model from a shell, run `python {SCRIPT_FILE}`, which holds the code below.\n\n"
     if isinstance(recipe, TransformersRecipe):
-        return describe_usage(recipe)
-    return f"```python\n{_code(recipe)}\n```\n"
-
-
-def _code(recipe: Recipe) -> str:
+        return from_a_shell + describe_usage(recipe)
     if isinstance(recipe, NetworkRecipe):
-        return usage_code(recipe)
-    return f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
+        return f"{from_a_shell}```python\n{usage_code(recipe)}\n```\n"
+    code = f'from safetensors.torch import load_model\n\nload_model(model, "{WEIGHTS_FILE}")  # the sponsor\'s module'
+    return f"```python\n{code}\n```\n"
 
 
 def _describe_weights(recipe: Recipe, has_8_bits: bool) -> str:

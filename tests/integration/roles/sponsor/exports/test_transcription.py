@@ -69,7 +69,10 @@ def test_every_way_to_run_a_strangers_export_gives_the_trained_words(workshop, b
 
     monkeypatch.chdir(out)
     (workshop.root / "a.flac").write_bytes(recording(tone(200, 1.5, 48_000), "flac", "flac", rate=48_000, channels=2))
-    assert run_card(drafted.recipe)["predict"](workshop.root / "a.flac") == "a: b"
+    transcribe = run_card(drafted.recipe)["predict"]
+    assert transcribe(workshop.root / "a.flac") == "a: b"
+    with pytest.warns(UserWarning, match="longer than the model's 2 s"):
+        transcribe(workshop.root / spoken(workshop, "છ", 3)["file_name"])
 
     tested = [(clips[0], "A, c d."), (clips[1], "છ"), (clips[1], "..."), (tone(3000, 6), "છ છ છ")]
     scores = predict(out, drafted.recipe, ({"audio": clip, "text": text} for clip, text in tested))
