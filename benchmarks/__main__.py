@@ -73,6 +73,7 @@ BENCHMARKS = (
     Benchmark("batch_processes", "job time and pay of real trainers under each batch policy"),
     Benchmark("scale", "simulated swarms, DHTs and gas for up to 10,000 machines"),
     Benchmark("idle", "requests and start time of nodes on a public chain with 5,000 ended jobs"),
+    Benchmark("decoding", "CPU time and stalls of the event loop under the worst inputs", options=("--repeats", "3")),
     Benchmark("home_links", "a paid job on slow uplinks", reads=(data.SUPPORT_REQUESTS, data.PLAYS)),
     Benchmark(
         "finetune",

@@ -1,0 +1,37 @@
+"""The meter of the decoding benchmark sees every kind of stall, and nothing else."""
+
+import asyncio
+import re
+import time
+
+from benchmarks.support.decoding_cost import Meter
+
+WORK_SECONDS = 0.15
+
+
+def compute(seconds: float) -> None:
+    until = time.thread_time() + seconds
+    while time.thread_time() < until:
+        pass
+
+
+async def test_work_in_the_loop_is_a_stall_and_is_divided_by_the_size() -> None:
+    meter = Meter()
+    async with meter.measure(500_000):
+        compute(WORK_SECONDS)
+    assert meter.longest_stall_seconds > 0.8 * WORK_SECONDS
+    assert meter.cpu_seconds_per_megabyte >= 2 * WORK_SECONDS
+
+
+async def test_a_thread_that_keeps_the_interpreters_lock_stalls_the_loop() -> None:
+    meter = Meter()
+    async with meter.measure(1_000_000):
+        await asyncio.to_thread(re.fullmatch, "(a+)+b", "a" * 22)
+    assert meter.longest_stall_seconds > 0.5 * meter.cpu_seconds_per_megabyte
+
+
+async def test_time_in_which_the_process_does_not_run_is_no_stall() -> None:
+    meter = Meter()
+    async with meter.measure(1_000_000):
+        time.sleep(WORK_SECONDS)  # noqa: ASYNC251  stands for a machine that runs other programs
+    assert meter.longest_stall_seconds < WORK_SECONDS / 2
