@@ -66,6 +66,7 @@ class Meter:
         # Objects that the input creates are still collected, and that time counts.
         gc.freeze()
         began = last = _Clocks.read()
+        timer: asyncio.TimerHandle
 
         def tick() -> None:
             nonlocal last, timer
