@@ -83,7 +83,7 @@ class Group:
         return finish(self.start(computer, *arguments))
 
     def set_up(self) -> None:
-        """Type one command on the host and one on each member's computer."""
+        """Type one command on the host and one on each member's computer. Then the host lets Ann sponsor."""
         invitation = self.run(Computer.HOST, "host", "start")["invitation"]
 
         def join(member: Computer) -> None:
@@ -91,6 +91,7 @@ class Group:
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(join, MEMBERS))
+        self.run(Computer.HOST, "host", "allow", Computer.ANN.name.lower())
 
     def start_job(self, sponsor: Computer, out: str, *options: str) -> supervisor.Child:
         """Start the command of a default job on 178 rows, which exports its model into `out` in the sponsor's home."""

@@ -14,8 +14,10 @@ import pytest
 import requests
 from eth_account import Account
 
-from hydra_node import Client, Config, HydraError
+from hydra_node import CampaignRequest, Client, Config, HydraError, JobRequest
 from hydra_node.chain.abi.codec import encode_call
+from hydra_node.chain.bindings.structs import CampaignTerms, JobTerms, TrainingTerms
+from hydra_node.chain.contracts import actions
 from hydra_node.chain.enums import Role
 from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import greeting, hosted
@@ -35,7 +37,7 @@ from tests.support.hosting import Hosted
 HYDRA = 10**18
 FORBIDDEN = (
     *("evm_mine", "evm_increaseTime", "eth_accounts", "eth_sendTransaction", "debug_traceTransaction"),
-    *(operator_api.STATE, operator_api.INVITE, operator_api.REMOVE, operator_api.REVOKE),
+    *(operator_api.STATE, operator_api.INVITE, operator_api.ALLOW, operator_api.REMOVE, operator_api.REVOKE),
 )
 
 
@@ -118,6 +120,38 @@ def test_a_member_can_neither_govern_nor_validate_nor_run_its_own_code(eve: Clie
             for fields in (code, code | {"data": "0x", "input": code["data"]}):
                 with pytest.raises(RpcError, match="only Hydra's contracts"):
                     rpc.request(method, fields)
+
+
+def test_only_members_whom_the_host_allows_can_sponsor(host: Hosted, tmp_path: Path) -> None:
+    bob = host.member(tmp_path, "Bob B")
+    chain = bob.session.signer
+    (owner,) = (each.name for each in host.network.members() if each.may_sponsor)
+    whom_to_ask = f"ask the host, {owner}, to run: hydra-node host allow 'Bob B'"
+    # None of these inputs exists, so any other error would show that they were looked at first.
+    with pytest.raises(HydraError, match=whom_to_ask):
+        bob.create_job(JobRequest(model="nobody/nothing", data="missing.csv"))
+    with pytest.raises(HydraError, match=whom_to_ask):
+        bob.create_campaign(CampaignRequest(reference="missing.csv", reward=100))
+
+    job = JobTerms(bytes(32), "cid", 100 * HYDRA, 10 * HYDRA, 600, 60)
+    training = TrainingTerms(1, HYDRA, 1, 1, 1)
+    campaign = CampaignTerms(1, 1, 64, 0, 1, HYDRA, invited_only=False)
+    openings = {
+        chain.training.address: encode_call("TrainingRegistry", "openTraining", (job, training, [])),
+        chain.submissions.address: encode_call("SubmissionRegistry", "openCampaign", (job, campaign)),
+    }
+    for contract, data in openings.items():
+        raw = signed(chain.sender.wallet, chain.rpc, to=contract, data=data)
+        for connection in (chain.rpc, host.owner.session.reader.rpc):
+            with pytest.raises(RpcError, match="whom its host allows"):
+                connection.request("eth_sendRawTransaction", raw)
+
+    host.network.allow("bob b")
+    number = actions.open_job(chain, job, campaign)
+    host.network.allow("bob b", may_sponsor=False)
+    with pytest.raises(HydraError, match="whom its host allows"):
+        actions.open_job(chain, job, training)
+    assert chain.escrow.job_count() == number
 
 
 def test_requests_are_bounded(eve: Client) -> None:

@@ -33,10 +33,12 @@ class Hosted:
     def folder(self) -> HostFolder:
         return HostFolder(self.home / "host")
 
-    def member(self, home: Path, name: str) -> Client:
+    def member(self, home: Path, name: str, may_sponsor: bool = False) -> Client:
         """Join with an invitation of one use."""
         client = Client(Config(home=home), password=PASSWORD)
         client.join(self.network.invite(uses=1).link, name=name)
+        if may_sponsor:
+            self.network.allow(client.address)
         return client
 
 

@@ -44,6 +44,7 @@ _COMMANDS = {
     "devnet up": "devnet.up",
     "doctor": "doctor.doctor",
     "gateway": "gateway.gateway",
+    "host allow": "host.allow",
     "host backup": "host.backup",
     "host grant": "host.grant",
     "host invite": "host.invite",

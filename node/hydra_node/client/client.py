@@ -270,6 +270,7 @@ class Client:
             wait: Whether to follow the job to its end in this process instead.
             out: Where to save the model, as `Job.export` does, as soon as training has ended. It implies `wait`.
         """
+        self._require_permission_to_sponsor()
         from hydra_node.client.jobs import Job
         from hydra_node.roles.sponsor.jobs.create import create_job
 
@@ -378,6 +379,7 @@ class Client:
             request: What to collect.
             wait: Whether to follow the campaign to its end in this process instead.
         """
+        self._require_permission_to_sponsor()
         from hydra_node.client.campaigns import Campaign
         from hydra_node.roles.sponsor.campaigns.create import open_campaign
 
@@ -435,3 +437,9 @@ class Client:
         from hydra_node.roles.sponsor.campaigns import names
 
         return str(names.look_up(self.session, name))
+
+    def _require_permission_to_sponsor(self) -> None:
+        """Ask a host first, so that a member who may not sponsor is not even told to install the `sponsor` extra."""
+        from hydra_node.roles.participant import membership
+
+        membership.require_permission_to_sponsor(self.session)

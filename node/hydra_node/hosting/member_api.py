@@ -10,13 +10,17 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+import msgspec
 from eth.abc import SignedTransactionAPI
+from eth_utils.abi import function_abi_to_4byte_selector
 from eth_utils.address import to_canonical_address, to_checksum_address
 
+from hydra_node.chain.abi import artifacts
 from hydra_node.chain.abi.codec import encode_call
 from hydra_node.chain.deployment import Deployment
 from hydra_node.chain.enums import Role
 from hydra_node.chain.events.logs import CHUNK_BLOCKS
+from hydra_node.chain.rpc.greeting import STANDING, Standing
 from hydra_node.devnet.embedded.api import BlockTag, EthApi, decode_transaction
 from hydra_node.devnet.jsonrpc import INVALID_PARAMS, Data, LogFilter, RefusalError, SimulatedCall
 from hydra_node.hosting.members import HostService, MemberBook
@@ -42,6 +46,11 @@ FORWARDED = (
 _SIMPLE_TRANSACTION_TYPES = (None, 1, 2)  # type 4 would give an account code
 _SELECTOR_AND_FIRST_WORD = 36
 _MAX_PRECOMPILE = 0xFFFF
+_OPENINGS = tuple(
+    function_abi_to_4byte_selector(artifacts.load(contract).function(function))
+    for contract, function in (("TrainingRegistry", "openTraining"), ("SubmissionRegistry", "openCampaign"))
+)
+"""How the calls begin that open a job or campaign. No contract makes such a call for somebody else."""
 
 
 @dataclass(slots=True)
@@ -97,6 +106,7 @@ class MemberApi:
             "eth_estimateGas": self._estimate_gas,
             "eth_sendRawTransaction": self._send,
             "eth_getLogs": self._logs,
+            STANDING: self._standing,
         }
         return {name: self._charged(method) for name, method in methods.items()}
 
@@ -120,7 +130,23 @@ class MemberApi:
 
     def _estimate_gas(self, message: SimulatedCall, tag: BlockTag = "latest") -> Any:
         check_call(self._deployment, message.to or b"", message.payload)
+        self._check_sponsor(message.sender, message.payload)  # so that a client learns it before it signs
         return self._chain.estimate_gas(message, tag)
+
+    def _standing(self, account: str) -> Any:
+        member, owner = self._book().with_account(account), self._book().owner
+        may_sponsor = member is not None and member.may_sponsor
+        return msgspec.to_builtins(Standing(may_sponsor, member.name if member else "", owner.name if owner else ""))
+
+    def _check_sponsor(self, sender: bytes, data: bytes) -> None:
+        """Raise RefusalError if a call opens a job or campaign for an account that the host has not allowed to.
+
+        The account that signs decides, and not the connection, since one member can pass on another's transaction.
+        """
+        if data.startswith(_OPENINGS):
+            member = self._book().with_account(to_checksum_address(sender))
+            if member is None or not member.may_sponsor:
+                raise _forbidden("takes jobs and campaigns only from members whom its host allows: ask the host")
 
     def _send(self, raw: Data) -> str:
         if len(raw) > 2 * MAX_CALL_BYTES:  # decoding a long access list takes seconds
@@ -130,9 +156,10 @@ class MemberApi:
             raise _forbidden("accepts only transactions of types 0, 1 and 2")
         check_call(self._deployment, transaction.to, transaction.data)
         # Otherwise, a member could fund any number of trainers, or relay for an account that was removed.
-        sender = to_checksum_address(transaction.sender)
-        if not any(each.account == sender and each.name != HostService.VALIDATOR for each in self._book().current):
+        sender = self._book().with_account(to_checksum_address(transaction.sender))
+        if sender is None or sender.name == HostService.VALIDATOR:
             raise _forbidden("accepts transactions only from the wallets that have joined it")
+        self._check_sponsor(transaction.sender, transaction.data)
         self._check_room(transaction)
         transaction_hash = self._chain.submit(transaction)
         if self._budget is not None:

@@ -30,6 +30,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
         account: The wallet's address on this network.
         welcome_wei: The credits with which it starts.
         invitation: The number of the invitation that it has used, or 0 for a `HostService`.
+        may_sponsor: Whether the wallet may open jobs and campaigns.
     """
 
     name: str
@@ -38,6 +39,7 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
     welcome_wei: int
     invitation: int = 0
     is_removed: bool = False
+    may_sponsor: bool = False
 
     @property
     def is_service(self) -> bool:
@@ -45,13 +47,17 @@ class GroupMember(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HostInvitation(msgspec.Struct, frozen=True, kw_only=True):
-    """A secret that admits `uses_left` more wallets, each with `welcome_wei`, and any number of phones."""
+    """A secret that admits `uses_left` more wallets, each with `welcome_wei`, and any number of phones.
+
+    An invitation that `is_for_owner` is the one with which `host start` admits the wallet of the host's owner.
+    """
 
     number: int
     secret: bytes
     uses_left: int
     welcome_wei: int
     is_revoked: bool = False
+    is_for_owner: bool = False
 
     @property
     def page_pass(self) -> str:
@@ -84,6 +90,16 @@ class MemberBook(msgspec.Struct, frozen=True):
         """The members that have not been removed."""
         return [member for member in self.members if not member.is_removed]
 
+    @property
+    def owner(self) -> GroupMember | None:
+        """The wallet with which the host's owner has joined last. After a move, that can be a new one."""
+        numbers = {each.number for each in self.invitations if each.is_for_owner}
+        return next((member for member in reversed(self.members) if member.invitation in numbers), None)
+
+    def with_account(self, account: str) -> GroupMember | None:
+        """Return the current member with this checksummed address, if there is one."""
+        return next((member for member in self.current if member.account == account), None)
+
     def with_key(self, key: bytes) -> GroupMember | None:
         return next((member for member in self.members if member.key == key), None)
 
@@ -100,10 +116,12 @@ class MemberBook(msgspec.Struct, frozen=True):
         valid = [each.page_pass.encode() for each in self.invitations if not each.is_revoked]
         return any(hmac.compare_digest(shown, each) for each in valid)
 
-    def invite(self, secret: bytes, uses: int, welcome_wei: int) -> Self:
+    def invite(self, secret: bytes, uses: int, welcome_wei: int, *, is_for_owner: bool = False) -> Self:
         """Add an invitation, which is then the last."""
         number = len(self.invitations) + 1
-        invitation = HostInvitation(number=number, secret=secret, uses_left=uses, welcome_wei=welcome_wei)
+        invitation = HostInvitation(
+            number=number, secret=secret, uses_left=uses, welcome_wei=welcome_wei, is_for_owner=is_for_owner
+        )
         return replace(self, invitations=(*self.invitations, invitation))
 
     def admit(self, secret: bytes, name: str, key: bytes, account: str) -> Self | Refusal:
@@ -132,6 +150,7 @@ class MemberBook(msgspec.Struct, frozen=True):
             account=account,
             welcome_wei=invitation.welcome_wei,
             invitation=invitation.number,
+            may_sponsor=invitation.is_for_owner,
         )
         used = self._with_invitation(replace(invitation, uses_left=invitation.uses_left - 1))
         return replace(used, members=(*others, member))
@@ -141,19 +160,33 @@ class MemberBook(msgspec.Struct, frozen=True):
         member = GroupMember(name=service.value, key=key, account=account, welcome_wei=welcome_wei)
         return replace(self, members=(*others, member))
 
+    def allow(self, name: str, *, may_sponsor: bool) -> Self:
+        """Let a member open jobs and campaigns, or take that back. Raises HydraError."""
+        member = self._person(name)
+        if member.is_removed:
+            raise HydraError(f"{member.name} has been removed", remedy="to admit them again: hydra-node host invite")
+        return self._with_member(replace(member, may_sponsor=may_sponsor))
+
     def remove(self, name: str) -> Self:
         """Remove a member, and revoke its invitation, with which it could return in a new wallet. Raises HydraError."""
-        member = self.named(name)
-        if member.is_service:
-            raise HydraError(f"the network cannot work without its {member.name}", remedy="name a member")
-        members = tuple(replace(each, is_removed=True) if each is member else each for each in self.members)
-        return replace(self.revoke(member.invitation), members=members)
+        member = self._person(name)
+        return self.revoke(member.invitation)._with_member(replace(member, is_removed=True, may_sponsor=False))
 
     def revoke(self, number: int) -> Self:
         """End an invitation for new members and for phones. Members who have used it stay. Raises HydraError."""
         if not 1 <= number <= len(self.invitations):
             raise HydraError(f"there is no invitation {number}", remedy="see: hydra-node host status")
         return self._with_invitation(replace(self.invitations[number - 1], is_revoked=True))
+
+    def _person(self, name: str) -> GroupMember:
+        """Return the member with this name or address. Raises HydraError if there is none, or it is a service."""
+        member = self.named(name)
+        if member.is_service:
+            raise HydraError(f"the {member.name} is a part of the host, and not a person", remedy="name a member")
+        return member
+
+    def _with_member(self, changed: GroupMember) -> Self:
+        return replace(self, members=tuple(changed if each.key == changed.key else each for each in self.members))
 
     def _with_invitation(self, changed: HostInvitation) -> Self:
         invitations = tuple(changed if each.number == changed.number else each for each in self.invitations)

@@ -70,6 +70,7 @@ class MemberStatus:
     Attributes:
         name: What the host calls it. "page" stands for all phones.
         state: "online", "offline" or "removed".
+        may_sponsor: Whether it may open jobs and campaigns.
         samples: The training samples for which it has been paid.
         items: The items of data that it has submitted.
         sponsored: The jobs and campaigns that it has opened.
@@ -81,6 +82,7 @@ class MemberStatus:
 
     name: str
     state: str
+    may_sponsor: bool
     samples: int
     items: int
     sponsored: int
@@ -225,6 +227,7 @@ class HostedNetwork:
                 MemberStatus(
                     name=member.name,
                     state="removed" if member.is_removed else state,
+                    may_sponsor=member.may_sponsor,
                     samples=totals.samples[account],
                     items=totals.items[account],
                     sponsored=totals.sponsored[account],
@@ -256,6 +259,20 @@ class HostedNetwork:
         self._session.report(Busy("waiting for the chain"))
         Treasury.connect(self._folder).grant(self._deployment(), recipient.account, wei)
         return wei
+
+    def allow(self, member: str, *, may_sponsor: bool = True) -> None:
+        """Let a member open jobs and campaigns. At first, only the host's owner may.
+
+        Args:
+            member: The member's name or address.
+            may_sponsor: False takes the permission back. The jobs and campaigns that the member has opened go on.
+
+        Raises:
+            HydraError: There is no such member, or it has been removed.
+        """
+        self._require_running()
+        self._book().allow(member, may_sponsor=may_sponsor)  # checks the name
+        self._rpc().request(operator_api.ALLOW, member, may_sponsor)
 
     def remove(self, member: str) -> int:
         """Shut a member out of the chain, the relay and all peers, and return the number of its invitation.
@@ -381,7 +398,7 @@ class HostedNetwork:
             self._session.note(f"the host starts again {when}, through {entry}; to end that: hydra-node host stop")
 
     def _join(self, state: HostState) -> None:
-        invitation = self._invite(1, MAX_CREDITS)
+        invitation = self._invite(1, MAX_CREDITS, is_for_owner=True)
         link = InvitationLink(self._folder.identity().public_key, invitation.secret, self._own_addresses(state))
         try:
             networks.enter_hosted(self._session, link, membership.choose_name(""))
@@ -451,8 +468,9 @@ class HostedNetwork:
     def _deployment(self) -> Deployment:
         return Deployment.load(self._folder.deployment_file)
 
-    def _invite(self, uses: int, amount: Amount) -> HostInvitation:
-        number: int = self._rpc().request(operator_api.INVITE, uses, str(positive_amount(amount, HYDRA_TOKEN)))
+    def _invite(self, uses: int, amount: Amount, *, is_for_owner: bool = False) -> HostInvitation:
+        wei = positive_amount(amount, HYDRA_TOKEN)
+        number: int = self._rpc().request(operator_api.INVITE, uses, str(wei), is_for_owner)
         return self._book().invitations[number - 1]
 
     def _links(self, invitation: HostInvitation, addresses: tuple[str, ...]) -> InvitationLinks:

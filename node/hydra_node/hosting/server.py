@@ -28,7 +28,7 @@ from hydra_node.hosting.endpoint import Caller, ChainEndpoint
 from hydra_node.hosting.folder import HostFolder
 from hydra_node.hosting.member_api import MAX_GAS, MemberApi, MemberBudget, Methods
 from hydra_node.hosting.members import GroupMember, HostService, MemberBook
-from hydra_node.hosting.operator_api import INVITE, REMOVE, REVOKE, STATE, ClockStop, HostState
+from hydra_node.hosting.operator_api import ALLOW, INVITE, REMOVE, REVOKE, STATE, ClockStop, HostState
 from hydra_node.hosting.reach import Surroundings
 from hydra_node.hosting.services import ServiceProcess
 from hydra_node.hosting.treasury import OPERATOR, Treasury
@@ -215,10 +215,13 @@ class RunningHost:
         async def state() -> Any:
             return msgspec.to_builtins(self._state())
 
-        async def invite(uses: int, welcome_wei: str) -> int:
+        async def invite(uses: int, welcome_wei: str, is_for_owner: bool) -> int:
             secret = secrets.token_bytes(greeting.INVITATION_SIZE)
-            self._change(partial(self._book.invite, secret, uses, int(welcome_wei)))
+            self._change(partial(self._book.invite, secret, uses, int(welcome_wei), is_for_owner=is_for_owner))
             return self._book.invitations[-1].number
+
+        async def allow(name: str, may_sponsor: bool) -> None:
+            self._change(partial(self._book.allow, name, may_sponsor=may_sponsor))
 
         async def remove(name: str) -> None:
             self._change(partial(self._book.remove, name))
@@ -226,7 +229,7 @@ class RunningHost:
         async def revoke(number: int) -> None:
             self._change(partial(self._book.revoke, number))
 
-        return {STATE: state, INVITE: invite, REMOVE: remove, REVOKE: revoke}
+        return {STATE: state, INVITE: invite, ALLOW: allow, REMOVE: remove, REVOKE: revoke}
 
     def _change(self, changed: Callable[[], MemberBook]) -> None:
         try:

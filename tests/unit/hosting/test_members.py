@@ -9,7 +9,7 @@ from hydra_node.errors import HydraError
 from hydra_node.hosting.members import HostService, MemberBook
 from hydra_node.roles.participant.membership import is_valid_name
 
-CLASS, LATER = b"c" * 16, b"l" * 16
+OWN, CLASS, LATER = b"o" * 16, b"c" * 16, b"l" * 16
 
 
 def apply(book: MemberBook, secret: bytes, wallet: int, name: str = "ann") -> MemberBook | Refusal:
@@ -47,12 +47,26 @@ def test_a_removed_member_cannot_return_with_its_link_even_in_a_new_wallet() -> 
     assert [each.name for each in admitted(book.invite(LATER, 1, 7), LATER, 1, "eve").current] == ["ann", "eve"]
 
 
+def test_only_the_owner_may_sponsor_until_it_allows_a_member_and_a_removal_ends_that() -> None:
+    book = admitted(MemberBook().invite(OWN, 1, 7, is_for_owner=True), OWN, 1, "teacher")
+    book = admitted(book.invite(CLASS, 5, 7), CLASS, 2, "eve")
+    assert book.owner == book.named("teacher")
+    assert [each.may_sponsor for each in book.members] == [True, False]
+
+    book = book.allow("Eve", may_sponsor=True)
+    assert book.named("eve").may_sponsor and not book.allow("eve", may_sponsor=False).named("eve").may_sponsor
+    book = book.remove("eve")
+    with pytest.raises(HydraError, match="has been removed"):
+        book.allow("eve", may_sponsor=True)
+    assert not admitted(book.invite(LATER, 1, 7), LATER, 2, "eve").named("eve").may_sponsor
+
+
 def test_an_account_has_one_key_and_the_services_keep_their_names() -> None:
     book = admitted(MemberBook().invite(CLASS, 5, 7), CLASS, 1, "Validator")
     assert book.admit(CLASS, "twin", b"k" * 32, book.members[0].account) is Refusal.INVALID_INVITATION
     book = book.add_service(HostService.VALIDATOR, b"v" * 32, "0xv", 1)
     assert [each.name for each in book.members] == ["Validator-2", "validator"]
-    with pytest.raises(HydraError, match="cannot work without"):
+    with pytest.raises(HydraError, match="a part of the host"):
         book.remove("validator")
 
 

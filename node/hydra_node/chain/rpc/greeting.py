@@ -22,6 +22,8 @@ MAX_NAME_LENGTH = 32
 INVITATION_SIZE = 16
 WELCOME = "hydra_welcome"
 """The JSON-RPC method that funds a new member, and returns the network's deployment."""
+STANDING = "hydra_standing"
+"""The JSON-RPC method that takes an account's address, and returns its `Standing`."""
 
 
 class Application(msgspec.Struct, frozen=True):
@@ -36,6 +38,20 @@ class Application(msgspec.Struct, frozen=True):
     invitation: Annotated[bytes, Meta(max_length=INVITATION_SIZE)]
     name: Annotated[str, Meta(max_length=MAX_NAME_LENGTH)]
     signature: Annotated[bytes, Meta(min_length=65, max_length=65)]
+
+
+class Standing(msgspec.Struct, frozen=True):
+    """What a host says about one account. The names are the host's text, so check them before showing them.
+
+    Attributes:
+        may_sponsor: Whether the account may open jobs and campaigns.
+        name: What the host calls the account, or "" if it is not a member.
+        owner: What the host calls its own owner, who can allow the account to sponsor.
+    """
+
+    may_sponsor: bool
+    name: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
+    owner: Annotated[str, Meta(max_length=2 * MAX_NAME_LENGTH)]
 
 
 class Greeting(msgspec.Struct, frozen=True):

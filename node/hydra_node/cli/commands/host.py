@@ -105,6 +105,24 @@ def grant(
     output.event("granted", f"{HYDRA_TOKEN.format(wei, 'exact')} granted to {member}", member=member, amount_wei=wei)
 
 
+def allow(
+    member: Annotated[str, typer.Argument(help="A member's name or address.")],
+    revoke: Annotated[bool, typer.Option("--revoke", help="Take the permission back. Open jobs go on.")] = False,
+    *,
+    client: Client,
+    output: Output,
+) -> None:
+    """Let a member open jobs and campaigns. At first, only you may.
+
+    A sponsor decides what the volunteers' computers train on, and what the phones' page asks for.
+
+    Example: hydra-node host allow ann
+    """
+    HostedNetwork(client).allow(member, may_sponsor=not revoke)
+    text = f"{member} may {'no longer' if revoke else 'now'} open jobs and campaigns"
+    output.event("allowed", text, member=member, may_sponsor=not revoke)
+
+
 def remove(
     member: Annotated[str, typer.Argument(help="A member's name or address.")] = "",
     invitation: Annotated[int | None, typer.Option(help="Only revoke this invitation; its members stay.")] = None,

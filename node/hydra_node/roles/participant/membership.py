@@ -14,13 +14,15 @@ from hydra_node.chain.finality import HOSTED_CHAIN
 from hydra_node.chain.rpc import channel, greeting
 from hydra_node.chain.rpc.client import Rpc
 from hydra_node.chain.rpc.errors import NoResponseError, RpcUnavailableError
-from hydra_node.chain.rpc.greeting import Application, GreetingReply, NotAMemberError
+from hydra_node.chain.rpc.greeting import Application, GreetingReply, NotAMemberError, Standing
 from hydra_node.chain.rpc.hosted import HostAccess
 from hydra_node.chain.wallet.keystore import Wallet
-from hydra_node.errors import InvalidOptionError
+from hydra_node.errors import HydraError, InvalidOptionError
 from hydra_node.p2p.identity import Identity
 from hydra_node.roles.participant.join_link import InvitationLink
+from hydra_node.session.session import Session
 from hydra_node.system import release
+from hydra_node.system.terminal import quote
 
 CONNECT_SECONDS = 6.0
 WELCOME_SECONDS = 120.0  # a whole class may be joining, and each newcomer is funded by a transaction
@@ -92,6 +94,30 @@ def apply(link: InvitationLink, wallet: Wallet, name: str) -> tuple[HostAccess, 
         raise InvalidDeploymentError("the host claims to run a public chain", remedy="do not use this link")
     verify(rpc, deployment)
     return access, ChainClient(rpc, deployment)
+
+
+def require_permission_to_sponsor(session: Session) -> None:
+    """Raise HydraError, which says whom to ask, if a host does not let the session's wallet open jobs and campaigns.
+
+    The host enforces this by itself. Asking first spares a member the wait for a plan, a download and an upload.
+    """
+    if session.host_key is None:
+        return
+    try:
+        standing = msgspec.convert(session.reader.rpc.request(greeting.STANDING, session.address), Standing)
+    except msgspec.ValidationError:
+        raise HydraError("the host has not said whether you may sponsor", remedy="tell the host") from None
+    if standing.may_sponsor:
+        return
+    if not standing.name:
+        raise NotAMemberError(greeting.Refusal.NOT_A_MEMBER)
+    # The user is told to pass this command on, so a hostile host must not be able to put anything else into it.
+    name = standing.name if is_valid_name(standing.name) else session.address
+    owner = f"the host, {standing.owner}," if is_valid_name(standing.owner) else "the host"
+    raise HydraError(
+        "only members whom the host allows can open jobs and campaigns on this network",
+        remedy=f"ask {owner} to run: hydra-node host allow {quote(name)}",
+    )
 
 
 def _greet(access: HostAccess, application: Application | None = None) -> tuple[str, GreetingReply]:
